@@ -1,25 +1,35 @@
-"""The background thread on which a blocking client runs its `Client` in one process."""
+"""The background thread on which a blocking client runs its `Client` in one process.
+
+gevent may patch the standard library at any time.  The thread is a real one even then, and it shares only real locks
+with its callers, because gevent's locks and queues are not made for several threads.
+"""
 
 import asyncio
 import atexit
+import logging
 import os
 import selectors
+import sys
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from queue import Empty, SimpleQueue
+from importlib import import_module
 from types import AsyncGeneratorType
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakSet
 
 from bft.client._client import Client
 from bft.client._errors import ClientClosed, closed_error
 from bft.client._held_leases import CLEAN_UP_S
-from bft.common.net.forks import OwningProcess
+from bft.common.net.forks import OwningProcess, start_thread, unpatched
 
 _FAILING_S: Final = 2.0  # how long calls get to notice that the client has closed, before they are cancelled
 _PAUSE_S: Final = 2.0  # how long a fork waits for a thread to pause
+
+_log: Final = logging.getLogger("bft.client")
+_new_lock: Final = unpatched("_thread", "allocate_lock")
+_new_reentrant_lock: Final = unpatched("_thread", "RLock")
+_thread_id: Final = unpatched("_thread", "get_ident")
 
 
 class _Held(Protocol):
@@ -31,7 +41,77 @@ H = TypeVar("H", bound=_Held)
 
 # A child keeps its parent's entries forever, so that their finalisers never run in the wrong process.
 _running: Final[set["ClientThread"]] = set()
-_forks_in_progress: Final[dict[int, threading.Event]] = {}  # by the forking thread; set when the fork is over
+_forks_in_progress: Final[dict[int, "_Event"]] = {}  # by the forking thread; set when the fork is over
+
+
+class _Event:
+    """An event that one thread sets, and that other threads or their greenlets wait for."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._gate = _new_lock()  # locked until the event is set
+        self._gate.acquire()
+        self._watchers: list[Any] = []  # gevent's, one for each waiting greenlet
+        self._waking = _new_reentrant_lock()  # so that a watcher is not closed while it is used
+
+    def set(self) -> None:
+        if self._is_set:
+            return
+        self._is_set = True
+        self._gate.release()
+        with self._waking:
+            for watcher in self._watchers:
+                watcher.send()
+
+    def block_thread(self, timeout_s: float | None) -> None:
+        """Wait without letting any other greenlet of this thread run."""
+        if self._gate.acquire(timeout=-1 if timeout_s is None else timeout_s):
+            self._gate.release()
+
+    def wait(self, timeout_s: float | None = None) -> None:
+        """Wait as a socket would, so that under gevent the other greenlets keep running."""
+        gevent = _gevent()
+        if (
+            gevent is None or gevent.getcurrent() is gevent.get_hub()
+        ):  # the hub, which runs signal handlers, cannot yield
+            self.block_thread(timeout_s)
+            return
+        woken = import_module("gevent.event").Event()
+        # Any thread may use this kind of watcher.  It also tells the hub that this greenlet is not deadlocked.
+        with gevent.get_hub().loop.async_() as watcher:
+            watcher.start(woken.set)
+            self._watchers.append(watcher)
+            try:
+                if not self._is_set:
+                    woken.wait(timeout_s)
+            finally:
+                with self._waking:
+                    self._watchers.remove(watcher)
+                watcher.stop()
+
+
+class _Call(Generic[T]):
+    """A coroutine that the client's thread runs for another thread."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine = coroutine
+        self.task: asyncio.Task[T]  # set by `start`
+        self.ended: Final = _Event()
+
+    def start(self) -> None:
+        self.task = asyncio.create_task(self._coroutine)
+        self.task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[T]) -> None:
+        if not task.cancelled():
+            task.exception()  # otherwise asyncio would log an error that nobody waits for
+        self.ended.set()
+
+
+class _Selector(selectors.PollSelector):
+    """Unlike epoll, poll keeps no state in the kernel that a forked child would share."""
+
+    _selector_cls = unpatched("select", "poll")  # gevent replaces this attribute of the base class
 
 
 class ClientThread:
@@ -43,25 +123,28 @@ class ClientThread:
         self._successors: Final[dict[int, ClientThread]] = {}  # in a forked child: its own thread, by process ID
         self.is_closed = False
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
+        self._thread_id: int | None = None  # while the thread runs
+        self._ended: Final = _Event()
+        self._hub: Any = None  # gevent's event loop in the main thread, once that thread has made a call
         self._iterators: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
-        self._holders: dict[asyncio.Event, threading.Thread] = {}  # of each block, by the event that releases it
+        self._blocks: dict[asyncio.Event, Callable[[], bool]] = {}  # `_release_rule`, by the event that releases it
         # Held while submitting and while starting to close, so that nothing is submitted to a loop that is stopping.
         # Reentrant because the garbage collector may finalise an abandoned `watch` even while this thread holds it.
-        self._submitting = threading.RLock()
+        self._submitting = _new_reentrant_lock()
 
     # --- in the application's threads
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the thread, and return its result. Raises ClientClosed."""
-        future = self._submit_to_wait(coroutine)
+        call = self._submit_to_wait(coroutine)
         try:
-            return future.result()
-        except CancelledError:
-            raise closed_error(True) from None
-        except BaseException:
-            future.cancel()  # interrupted (Ctrl-C), so the caller is no longer waiting
+            call.ended.wait()
+        except BaseException:  # interrupted (Ctrl-C, gevent.Timeout), so the caller is no longer waiting
+            self.call_soon(lambda: call.task.cancel())  # noqa: PLW0108 (the task may not exist yet)
             raise
+        if call.task.cancelled():
+            raise closed_error(True)
+        return call.task.result()
 
     def iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
         """Yield the items of an asynchronous generator."""
@@ -83,16 +166,20 @@ class ClientThread:
     @contextmanager
     def hold(self, block: AbstractAsyncContextManager[H]) -> Iterator[H]:
         """Hold a lease or a lock, and release it even if the caller is interrupted while acquiring it."""
-        # Unlike `concurrent.futures.wait`, a SimpleQueue cannot be interrupted while it holds a lock.
-        acquired: SimpleQueue[H | Exception] = SimpleQueue()
-        released: SimpleQueue[None] = SimpleQueue()
+        outcomes: list[H | Exception] = []
+        has_outcome = _Event()
         release = asyncio.Event()
-        is_submitted = False
+        call = None
+
+        def report(outcome: H | Exception) -> None:
+            outcomes.append(outcome)
+            has_outcome.set()
+
         try:
-            self._holders[release] = threading.current_thread()
-            self._submit_to_wait(_hold(block, acquired, release, released))
-            is_submitted = True
-            held = acquired.get()
+            self._blocks[release] = _release_rule()
+            call = self._submit_to_wait(_hold(block, report, release))
+            has_outcome.wait()
+            held = outcomes[0]
             if isinstance(held, Exception):
                 raise held
             yield held
@@ -100,10 +187,9 @@ class ClientThread:
                 held.check()
         finally:
             is_running = self.call_soon(release.set)
-            self._holders.pop(release, None)
-            if is_running and is_submitted and not self._is_own_thread:
-                with suppress(Empty):
-                    released.get(timeout=CLEAN_UP_S)
+            self._blocks.pop(release, None)
+            if is_running and call is not None and not self._is_own_thread:
+                call.ended.wait(CLEAN_UP_S)
 
     def successor(self) -> "ClientThread":
         """In a forked child, return the thread that replaces this one. Concurrent callers get the same one."""
@@ -125,8 +211,8 @@ class ClientThread:
         """Begin to close the client, without waiting. In a forked child, this does nothing."""
         if not self.process.is_current:
             return
-        for release, holder in self._holders.copy().items():
-            if holder is threading.current_thread() or not holder.is_alive():
+        for release, may_release in self._blocks.copy().items():
+            if may_release():
                 self.call_soon(release.set)
         with self._submitting:
             if self._loop is not None and not self.is_closed:
@@ -135,60 +221,63 @@ class ClientThread:
 
     def join(self) -> None:
         """After `stop`, wait for a bounded time until the client has closed."""
-        if self._thread is not None and self._thread.is_alive() and self.process.is_current and not self._is_own_thread:
+        if self._loop is not None and self.process.is_current and not self._is_own_thread:
             # A signal handler may have interrupted this thread while it held a lock that the other one needs.
-            self._thread.join(CLEAN_UP_S + 2 * _FAILING_S)
+            self._ended.wait(CLEAN_UP_S + 2 * _FAILING_S)
 
-    def pause_until(self, resume: threading.Event) -> None:
+    def pause_until(self, resume: _Event) -> None:
         """Make the thread wait between two callbacks, and return once it does."""
-        paused = threading.Event()
+        paused = _Event()
 
         def pause() -> None:
             self.client._doubt_session()  # the sessions of many short-lived children can evict it
             paused.set()
-            resume.wait(_PAUSE_S)
+            resume.block_thread(_PAUSE_S)
 
         if not self._is_own_thread and self.call_soon(pause):
-            paused.wait(_PAUSE_S)
+            paused.block_thread(_PAUSE_S)
 
     @property
     def _is_own_thread(self) -> bool:
-        return self._thread is threading.current_thread()
+        return self._thread_id == _thread_id() and self.process.is_current
 
     def _check_process(self) -> None:
         """Refuse a forked child, before it waits for `_submitting`, which a thread of its parent may have held."""
         if not self.process.is_current:
             raise ClientClosed("this iterator was created before a fork and stays with the parent: create it again")
 
-    def _submit_to_wait(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def _submit_to_wait(self, coroutine: Coroutine[Any, Any, T]) -> _Call[T]:
         if self._is_own_thread:
             coroutine.close()
             raise RuntimeError(
                 "cannot make a blocking call from the client's own thread: do not use the client in a finaliser"
             )
+        gevent = _gevent()
+        if gevent and gevent.get_hub().main_hub:
+            self._hub = gevent.get_hub()
         return self._submit(coroutine)
 
-    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> _Call[T]:
+        call = _Call(coroutine)
         try:
             self._check_process()
             with self._submitting:
                 if self.is_closed:
                     raise closed_error(False)
-                return asyncio.run_coroutine_threadsafe(coroutine, self._loop or self._start())
+                loop = self._loop or self._start()
+                loop.call_soon_threadsafe(call.start)
+                return call
         except ClientClosed:
             coroutine.close()
             raise
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        # Unlike epoll, poll keeps no state in the kernel that a forked child would share.
-        loop = asyncio.SelectorEventLoop(selectors.PollSelector())
+        loop = asyncio.SelectorEventLoop(_Selector())
         loop.call_soon(self.client._start)
-        # A daemon thread, because Python waits for all other threads before it runs `_close_all`.
-        self._thread = threading.Thread(target=self._serve, args=(loop,), name="bft client", daemon=True)
         self._loop = loop
         _running.add(self)
         try:
-            self._thread.start()
+            start_thread(lambda: self._serve(loop))
         except RuntimeError:  # the system cannot start another thread; the next call tries again
             _running.remove(self)
             self._loop = None
@@ -199,12 +288,15 @@ class ClientThread:
     # --- on the thread
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._thread_id = _thread_id()
         try:
             loop.run_forever()
             loop.run_until_complete(self._shut_down())
         finally:
             _running.remove(self)
             loop.close()
+            self._thread_id = None
+            self._ended.set()
 
     async def _shut_down(self) -> None:
         await self.client.close()
@@ -224,16 +316,15 @@ class ClientThread:
 
 async def _hold(
     block: AbstractAsyncContextManager[T],
-    acquired: SimpleQueue[T | Exception],
+    report: Callable[[T | Exception], None],
     release: asyncio.Event,
-    released: SimpleQueue[None],
 ) -> None:
     """Enter the block for another thread, and stay in it until `release` is set, which also abandons entering it."""
 
     async def stay_inside() -> None:
         async with block as held:
             abandoning.cancel()
-            acquired.put(held)
+            report(held)
             with suppress(asyncio.CancelledError):  # the block is told to end, but a thread cannot be cancelled
                 await release.wait()
             await release.wait()
@@ -247,12 +338,40 @@ async def _hold(
     try:
         await inside
     except asyncio.CancelledError:
-        acquired.put(closed_error(False))
+        report(closed_error(False))
     except Exception as error:  # noqa: BLE001 (the other thread raises it)
-        acquired.put(error)
+        report(error)
     finally:
         abandoning.cancel()
-        released.put(None)
+
+
+def _gevent() -> Any:
+    """Return gevent if it has patched this program's sockets, and otherwise None."""
+    if "gevent.monkey" in sys.modules and import_module("gevent.monkey").is_module_patched("socket"):
+        return import_module("gevent")
+    return None
+
+
+def _release_rule() -> Callable[[], bool]:
+    """Return a test of whether closing may release the caller's block: the caller itself closes, or has ended."""
+    if gevent := _gevent():
+        greenlet = gevent.getcurrent()
+        return lambda: greenlet is gevent.getcurrent() or greenlet.dead
+    thread = threading.current_thread()
+    return lambda: thread is threading.current_thread() or not thread.is_alive()
+
+
+def _log_in_greenlet(record: logging.LogRecord) -> bool:
+    """Under gevent, pass a record from a client's thread to a greenlet.  Returns whether to log it here instead.
+
+    The handlers use gevent's locks.  Waiting for one would stall the thread while any greenlet computes, and a greenlet
+    that waits for the thread may get LoopExit.
+    """
+    for thread in list(_running):
+        if thread._is_own_thread and thread._hub is not None:
+            thread._hub.loop.run_callback_threadsafe(_gevent().spawn, _log.handle, record)
+            return False
+    return True
 
 
 def _close_all() -> None:
@@ -265,16 +384,17 @@ def _close_all() -> None:
 
 def _pause_all() -> None:
     """A child inherits every lock that another thread holds, for example in OpenSSL, and could never acquire it."""
-    resume = threading.Event()
-    _forks_in_progress[threading.get_ident()] = resume
+    resume = _Event()
+    _forks_in_progress[_thread_id()] = resume
     for thread in list(_running):
         thread.pause_until(resume)
 
 
 def _resume_all() -> None:
-    if resume := _forks_in_progress.pop(threading.get_ident(), None):
+    if resume := _forks_in_progress.pop(_thread_id(), None):
         resume.set()
 
 
+_log.addFilter(_log_in_greenlet)
 atexit.register(_close_all)
 os.register_at_fork(before=_pause_all, after_in_parent=_resume_all, after_in_child=_forks_in_progress.clear)

@@ -6,6 +6,7 @@ import math
 import secrets
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -29,7 +30,7 @@ from bft.common.codec.replies import open_early_reply, open_refusal, open_replie
 from bft.common.codec.signer import KeySigner
 from bft.common.config import ClusterConfig
 from bft.common.net.connection import ConnectionSettings
-from bft.common.net.forks import OwningProcess
+from bft.common.net.forks import OwningProcess, compute_in_thread
 from bft.common.proofs.epochs import Epochs
 from bft.errors import BftError, NoQuorum, RolledBack, Timeout
 from bft.protocol.contract.canonical import DECLARATIONS
@@ -572,7 +573,7 @@ async def _save_epochs(epochs: Epochs, store: Path, *, after: asyncio.Task[None]
     if after is not None:
         await after
     with suppress(OSError):
-        await asyncio.to_thread(epochs.save, store)
+        await asyncio.wrap_future(compute_in_thread(lambda: epochs.save(store), Future()))
 
 
 def _forked(*, ambiguous: bool) -> ClientClosed:

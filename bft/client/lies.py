@@ -5,13 +5,13 @@ lies. Like the log, the record belongs to the process, and so outlives its conne
 """
 
 import logging
-import threading
 import time
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 from bft.common.config import ClusterConfig
+from bft.common.net.forks import unpatched
 from bft.protocol.messages import ReplicaId
 
 REPEAT_S: Final = 600.0  # a liar must not be able to flood the log or keep the disk busy
@@ -57,7 +57,7 @@ class LieRecord:
     """The time of the latest report of each lie. Any thread may use it."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = unpatched("_thread", "allocate_lock")()
         self._times: dict[Lie, float] = {}
         self.listeners: Final[list[Callable[[], None]]] = []  # called after each change; they must not raise
 

@@ -1,6 +1,7 @@
 """Programs that fork, exit or are interrupted while they use a client: life_cycle.py KIND SCENE CLUSTER NAME.
 
 Each scene is written once, as a coroutine.  With the blocking client it never suspends, and runs without an event loop.
+The kind "gevent" is the blocking client, in a program that `python -m gevent.monkey` has patched.
 """
 
 import asyncio
@@ -13,13 +14,14 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import bft
 
 KIND, SCENE, CLUSTER, NAME = sys.argv[1:]
-IS_BLOCKING = KIND == "blocking"
+IS_BLOCKING = KIND != "asyncio"
 TTL_S = 3600
 
 
@@ -210,7 +212,8 @@ async def gives_up_waiting_and_continues() -> None:
 
 async def threads_with_other_loops_write() -> None:
     client = await opened()
-    with ThreadPoolExecutor(3) as threads:
+    real_threads = import_module("gevent.threadpool").ThreadPoolExecutor if KIND == "gevent" else ThreadPoolExecutor
+    with real_threads(3) as threads:
         list(threads.map(asyncio.run, [report(lambda: client.put(NAME, "")) for _ in range(3)]))
     await report(lambda: client.put(NAME, ""))
 
@@ -235,6 +238,8 @@ async def ending_children(scene: Any) -> None:
 
 
 left_open: list[object] = []
+if KIND == "gevent":
+    import_module("gevent").get_hub().NOT_ERROR += (KeyboardInterrupt,)  # otherwise gevent prints it
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 with suppress(KeyboardInterrupt):

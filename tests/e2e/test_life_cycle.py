@@ -1,11 +1,13 @@
-"""Both clients are safe across forks, cancellation, Ctrl-C, exit, threads and event loops."""
+"""Both clients are safe across forks, cancellation, Ctrl-C, exit, threads and event loops.
+
+`make test-web` also runs the blocking client under gevent.
+"""
 
 import multiprocessing
 import os
 import signal
 import subprocess
 import sys
-import threading
 import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -14,10 +16,13 @@ import pytest
 
 import bft
 from bft.sync import SyncClient
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, set_protocol, wait_until
+from tests.e2e.harness import ENVIRONMENT, WEB_BIN, WEB_ENVIRONMENT, ProcessCluster, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e
 PYTHON = [sys.executable, "-W", "ignore:This process"]  # Python 3.12 warns about fork with threads
+GEVENT = [f"{WEB_BIN}/python", *PYTHON[1:], "-m", "gevent.monkey", "--module"]
+WITH_GEVENT = [pytest.mark.slow, pytest.mark.skipif(not WEB_BIN, reason="run `make test-web`")]
+WRITES = {"blocking": 4, "gevent": 4, "asyncio": 1}  # of a scene's four, the asyncio client refuses three
 
 
 class Program:
@@ -31,8 +36,13 @@ class Program:
         self._stack = stack
 
     def start(self, scene: str) -> subprocess.Popen[str]:
-        command = [*PYTHON, "-m", "tests.e2e.life_cycle", self.kind, scene, str(self._cluster.directory), self.name]
-        process = subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        python = [*PYTHON, "-m"]
+        environment = ENVIRONMENT
+        if self.kind == "gevent":
+            python = GEVENT
+            environment = WEB_ENVIRONMENT
+        command = [*python, "tests.e2e.life_cycle", self.kind, scene, str(self._cluster.directory), self.name]
+        process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
         return process
@@ -64,7 +74,7 @@ def observer(shared: ProcessCluster) -> Iterator[SyncClient]:
         yield client
 
 
-@pytest.fixture(params=["blocking", "asyncio"])
+@pytest.fixture(params=["blocking", "asyncio", pytest.param("gevent", marks=WITH_GEVENT)])
 def program(request, shared: ProcessCluster, observer: SyncClient) -> Iterator[Program]:
     with ExitStack() as stack:
         yield Program(request.param, shared, observer, stack)
@@ -73,7 +83,7 @@ def program(request, shared: ProcessCluster, observer: SyncClient) -> Iterator[P
 @pytest.mark.parametrize("scene", ["workers_write", "workers_forked_in_c_write"])
 def test_a_forked_workers_call_executes_or_is_refused(program: Program, scene: str):
     lines = program.run(scene)
-    assert lines.count("ok") == program.executed_writes == {"blocking": 4, "asyncio": 1}[program.kind]
+    assert lines.count("ok") == program.executed_writes == WRITES[program.kind]
     assert all(line.startswith("ClientClosed no") and "fork" in line for line in lines if line != "ok")
 
 
@@ -148,7 +158,7 @@ def test_a_closed_client_does_not_reconnect(program: Program):
 
 def test_a_call_from_another_thread_and_loop_executes_or_is_refused(program: Program):
     lines = program.run("threads_with_other_loops_write")
-    assert lines.count("ok") == program.executed_writes == {"blocking": 4, "asyncio": 1}[program.kind]
+    assert lines.count("ok") == program.executed_writes == WRITES[program.kind]
     assert all("event loop" in line for line in lines if line != "ok")
 
 
@@ -194,12 +204,12 @@ def test_a_blocking_client_recovers_from_an_outage_at_its_first_call(cluster: Pr
 
 
 def test_a_blocking_client_closes_with_its_last_reference(shared: ProcessCluster):
-    before = set(threading.enumerate())
+    before = set(sys._current_frames())
     revision = bft.sync.connect(shared.directory).put("forgotten", "")
     changes = bft.sync.connect(shared.directory).watch(key="forgotten", since=revision)
     assert next(changes).revision == revision
     del changes
-    wait_until(lambda: set(threading.enumerate()) <= before)
+    wait_until(lambda: set(sys._current_frames()) <= before)
 
 
 def test_an_interrupt_while_entering_a_lock_does_not_leave_it_held(observer: SyncClient, monkeypatch):

@@ -18,9 +18,8 @@ from typing import Any
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT, ProcessCluster, make, make_patient, stop, wait_until
+from tests.e2e.harness import ROOT, WEB_BIN, ProcessCluster, make, make_patient, stop, wait_until
 
-WEB_BIN = os.environ.get("WEB_BIN", "")  # the programs of a virtual environment with the frameworks
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.skipif(not WEB_BIN, reason="run `make test-web`")]
 
 EXAMPLES = ROOT / "docs" / "examples" / "web"
@@ -45,6 +44,13 @@ broker_transport_options = {"data_folder_in": "queue", "data_folder_out": "queue
 result_backend = f"file://{os.getcwd()}/results"
 worker_prefetch_multiplier = 0
 worker_log_format = "<%(process)d> %(message)s"
+"""
+# Makes every request of the Django example also use Django's own database.
+WITH_DATABASE = """
+from django.core.signals import request_started
+from django.db import connection
+
+request_started.connect(lambda **_: connection.cursor().execute("select 1"), weak=False)
 """
 SEND_TASKS = """
 import sys
@@ -73,10 +79,10 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Process
 
 
 @contextmanager
-def running(program: str, *options: str, ready: str, times: int = 1) -> Iterator[None]:
+def running(program: str, *options: str, ready: str, times: int = 1, omitted: str = "") -> Iterator[None]:
     """Run the page's command with further options.  Afterwards the server must stop by itself, without an error."""
     (printed,) = re.findall(rf"(?m)^{program} (.*)$", PAGE)
-    command = [f"{WEB_BIN}/{program}", *printed.split(), *options]
+    command = [f"{WEB_BIN}/{program}", *printed.replace(omitted, "").split(), *options]
     with LOG.open("a") as log, subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True) as server:
         try:
             wait_for_log(ready, times)
@@ -156,7 +162,22 @@ def test_django_executes_each_request_once_in_several_preloaded_gunicorn_workers
     assert_each_ran_once(cluster, tickets)
 
 
-def run_tasks(orders: list[str], *options: str) -> list[Any]:
+@pytest.mark.parametrize("start", ["not preloaded", "preloaded", "used before the fork"])
+def test_django_can_use_both_the_cluster_and_its_database_in_gunicorns_gevent_workers(cluster, start):
+    source = Path("with_django.py")
+    databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}}
+    source.write_text(source.read_text().replace("configure(", f"configure(DATABASES={databases}, ") + WITH_DATABASE)
+    if start == "used before the fork":
+        call_while_importing("with_django")
+    port = free_base_port(1)
+    options = (f"--bind=127.0.0.1:{port}", "--access-logfile=-", "--access-logformat=%(p)s %(r)s")
+    omitted = "--preload" if start == "not preloaded" else ""
+    with running("gunicorn", "--worker-class=gevent", *options, ready="Booting worker", times=WORKERS, omitted=omitted):
+        tickets = order_until_every_worker_has_served(port)
+    assert_each_ran_once(cluster, tickets)
+
+
+def run_tasks(orders: list[str], *options: str, omitted: str = "") -> list[Any]:
     """Queue a task for each order, run Celery until all have succeeded, and return their results."""
     Path("celeryconfig.py").write_text(CELERY_CONFIG)
     Path("queue").mkdir()
@@ -164,7 +185,7 @@ def run_tasks(orders: list[str], *options: str) -> list[Any]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CELERY_CONFIG_MODULE", "celeryconfig")
         subprocess.run([f"{WEB_BIN}/python", "-c", SEND_TASKS, *orders], check=True)
-        with running("celery", "--loglevel=INFO", *options, ready="ready."):
+        with running("celery", "--loglevel=INFO", *options, ready="ready.", omitted=omitted):
             wait_for_log("succeeded", len(orders))
     tickets = [json.loads(file.read_text())["result"] for file in Path("results").iterdir()]
     assert sorted(ticket["order"] for ticket in tickets) == sorted(orders)
@@ -174,6 +195,15 @@ def run_tasks(orders: list[str], *options: str) -> list[Any]:
 def test_celery_executes_each_task_once_and_a_repeated_task_gets_the_same_ticket(cluster):
     tickets = run_tasks([f"order-{number}" for number in range(30)] * 2)
     assert len(processes_that_logged("succeeded")) > 1
+    assert_each_ran_once(cluster, tickets)
+
+
+def test_celery_executes_each_task_once_in_its_gevent_pool(cluster):
+    call_while_importing("with_celery")
+    tickets = run_tasks(
+        [f"order-{number}" for number in range(30)], "--pool=gevent", "--concurrency=20", omitted="--pool prefork"
+    )
+    assert len(processes_that_logged("succeeded")) == 1
     assert_each_ran_once(cluster, tickets)
 
 

@@ -284,7 +284,7 @@ def test_the_blocking_client_serves_many_threads_and_stops_its_background_thread
             assert client.status().client == "test"
         with pytest.raises(bft.ClientClosed):
             client.get(b"00")
-        assert "bft client" not in {thread.name for thread in threading.enumerate()}
+        assert client._thread._thread_id is None
 
 
 def test_the_blocking_client_reports_the_same_errors(tmp_path):

@@ -1,14 +1,22 @@
-"""Keeps a forked child away from the connections of its parent.
+"""Protects connections from what a server does to its workers: forking, and gevent's monkey patching.
 
-The two processes share their sockets.  A single read or heartbeat in the child would corrupt the parent's TLS stream,
-and the child's copy of a socket would keep the connection open after the parent has closed it.
+A parent and its child share their sockets.  A single read or heartbeat in the child would corrupt the parent's TLS
+stream, and the child's copy of a socket would keep the connection open after the parent has closed it.
+
+gevent replaces threads with greenlets, and sockets and lookups with ones that need its event loop in their thread.
 """
 
 import os
 import socket
+import sys
+from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
-from typing import Final
+from importlib import import_module
+from typing import Any, Final, TypeVar
 from weakref import WeakSet
+
+T = TypeVar("T")
 
 _sockets: Final[WeakSet[socket.socket]] = WeakSet()
 _owners: Final[WeakSet["OwningProcess"]] = WeakSet()
@@ -34,6 +42,38 @@ class OwningProcess:
 def withhold_from_children(sock: socket.socket) -> None:
     """Make the socket appear disconnected in every process that is forked from now on."""
     _sockets.add(sock)
+
+
+def unpatched(module: str, name: str) -> Any:
+    """Return the standard library's own `module.name`, even if gevent has replaced it."""
+    if "gevent.monkey" in sys.modules:
+        return import_module("gevent.monkey").get_original(module, name)
+    return getattr(import_module(module), name)
+
+
+def start_thread(function: Callable[[], object]) -> None:
+    """Call a function in a real daemon thread.  Raises RuntimeError if the system cannot start another thread.
+
+    Under gevent a `threading.Thread` is a greenlet, and one that was started before the patching fails when it ends.
+    """
+    unpatched("_thread", "start_new_thread")(function, ())
+
+
+def compute_in_thread(function: Callable[[], T], future: Future[T]) -> Future[T]:
+    """Call a function in a thread of its own, and return `future`, which will receive its result or error."""
+
+    def compute() -> None:
+        try:
+            future.set_result(function())
+        except Exception as error:  # noqa: BLE001 (the future raises it)
+            future.set_exception(error)
+
+    future.set_running_or_notify_cancel()  # a thread cannot be cancelled
+    try:
+        start_thread(compute)
+    except RuntimeError as error:
+        future.set_exception(OSError(str(error)))
+    return future
 
 
 def _disown() -> None:

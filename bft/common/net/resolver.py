@@ -8,13 +8,14 @@ thread instead, and callers that need the same address share one lookup.
 import asyncio
 import os
 import socket
-import threading
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
 from bft.common.config import Address
+from bft.common.net.forks import compute_in_thread, unpatched
 
 TIMEOUT_S: Final = 8.0  # the system's resolver tries the second name server after 5 s
 _lookups: Final[dict[Address, Future[list[str]]]] = {}  # in progress, or finished after all callers gave up
@@ -82,21 +83,14 @@ def _lookup_of(address: Address) -> Future[list[str]]:
     new: Future[list[str]] = Future()
     lookup = _lookups.setdefault(address, new)
     if lookup is new:
-        try:
-            threading.Thread(target=_look_up, args=(address, new), name="bft resolver", daemon=True).start()
-        except RuntimeError as error:  # the system cannot start another thread
-            new.set_exception(OSError(str(error)))
+        compute_in_thread(partial(_look_up, address), new)
     return lookup
 
 
-def _look_up(address: Address, lookup: Future[list[str]]) -> None:
-    try:
-        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-        lookup.set_result(
-            [socket.getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for *_, place in found]
-        )
-    except Exception as error:  # noqa: BLE001 (the caller raises the error)
-        lookup.set_exception(error)
+def _look_up(address: Address) -> list[str]:
+    found = unpatched("socket", "getaddrinfo")(address.host, address.port, type=socket.SOCK_STREAM)
+    getnameinfo = unpatched("socket", "getnameinfo")
+    return [getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for *_, place in found]
 
 
 def _result(address: Address, lookup: Future[list[str]], timeout_s: float) -> list[str]:

@@ -16,7 +16,7 @@ from typing import Final
 
 from bft.common.config import Address
 from bft.common.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
-from bft.common.net.forks import withhold_from_children
+from bft.common.net.forks import unpatched, withhold_from_children
 from bft.common.net.resolver import resolve, resolve_blocking
 from bft.errors import EnvironmentFailure, rejection_reason
 
@@ -89,10 +89,10 @@ def _discard(attempt: asyncio.Task[socket.socket]) -> None:
 
 
 async def _connect(host: str, port: int) -> socket.socket:
-    family, kind, protocol, _, place = socket.getaddrinfo(
+    family, kind, protocol, _, place = unpatched("socket", "getaddrinfo")(
         host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
     )[0]
-    sock = socket.socket(family, kind, protocol)
+    sock: socket.socket = unpatched("socket", "socket")(family, kind, protocol)
     withhold_from_children(sock)
     try:
         sock.setblocking(False)

@@ -32,16 +32,18 @@ _DENSE_SEEDS_IN_A_PART: Final = 1000
 _SOAK_MINUTES: Final = 3
 _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m")
 _WITHOUT_E2E: Final = "not slow and (essential or not e2e)"  # as in tests/campaigns.mk
-# Other steps do what the slow tests of these files do, and CI runs test_install.py and test_web.py.
+# Other steps do what the slow tests of these files do, and CI runs test_install.py and `make test-web`.
 ELSEWHERE: Final = [
     f"tests/e2e/test_{name}.py"
     for name in (
         "control_plane",
         "crash",
         "generated_clients",
+        "gevent",
         "hosts",
         "install",
         "kubelet",
+        "life_cycle",
         "old_release",
         "soak",
         "web",

@@ -91,9 +91,8 @@ def test_a_call_from_the_client_thread_raises_an_error_instead_of_deadlocking(cl
 
 def test_a_client_can_be_closed_on_its_own_thread(client: Any) -> None:
     on_the_clients_thread(client, client.close)
-    thread = client._thread._thread
-    thread.join(SOON_S)
-    assert not thread.is_alive()
+    client._thread._ended.wait(SOON_S)
+    assert client._thread._loop.is_closed()
     with pytest.raises(bft.ClientClosed):
         client.store_status()
 

@@ -9,6 +9,7 @@ import atexit
 import logging
 import os
 import selectors
+import socket
 import sys
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
@@ -112,6 +113,15 @@ class _Selector(selectors.PollSelector):
     """Unlike epoll, poll keeps no state in the kernel that a forked child would share."""
 
     _selector_cls = unpatched("select", "poll")  # gevent replaces this attribute of the base class
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """An event loop without gevent's sockets, which belong to the thread that created them and fail once it ends."""
+
+    def __init__(self) -> None:
+        super().__init__(_Selector())
+        self._ssock: socket.socket = _real_socket(self._ssock)  # the pair through which other threads wake the loop
+        self._csock: socket.socket = _real_socket(self._csock)
 
 
 class ClientThread:
@@ -272,7 +282,7 @@ class ClientThread:
             raise
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        loop = asyncio.SelectorEventLoop(_Selector())
+        loop = _Loop()
         loop.call_soon(self.client._start)
         self._loop = loop
         _running.add(self)
@@ -345,6 +355,12 @@ async def _hold(
         abandoning.cancel()
 
 
+def _real_socket(sock: socket.socket) -> socket.socket:
+    real: socket.socket = unpatched("socket", "socket")(fileno=sock.detach())
+    real.setblocking(False)
+    return real
+
+
 def _gevent() -> Any:
     """Return gevent if it has patched this program's sockets, and otherwise None."""
     if "gevent.monkey" in sys.modules and import_module("gevent.monkey").is_module_patched("socket"):
@@ -368,7 +384,7 @@ def _log_in_greenlet(record: logging.LogRecord) -> bool:
     that waits for the thread may get LoopExit.
     """
     for thread in list(_running):
-        if thread._is_own_thread and thread._hub is not None:
+        if thread._is_own_thread and thread._hub is not None and thread._hub.loop is not None:
             thread._hub.loop.run_callback_threadsafe(_gevent().spawn, _log.handle, record)
             return False
     return True

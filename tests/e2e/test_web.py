@@ -45,12 +45,18 @@ result_backend = f"file://{os.getcwd()}/results"
 worker_prefetch_multiplier = 0
 worker_log_format = "<%(process)d> %(message)s"
 """
-# Makes every request of the Django example also use Django's own database.
+# Makes every request of the Django example also use Django's own database.  Each has a connection of its own, because
+# a Django that was imported before the patching shares its default connection among greenlets, and then refuses it.
 WITH_DATABASE = """
+from contextlib import closing
 from django.core.signals import request_started
-from django.db import connection
+from django.db import connections
 
-request_started.connect(lambda **_: connection.cursor().execute("select 1"), weak=False)
+def use_database(**_):
+    with closing(connections.create_connection("default")) as connection:
+        connection.cursor().execute("select 1")
+
+request_started.connect(use_database)
 """
 SEND_TASKS = """
 import sys

@@ -4,10 +4,12 @@ gevent may patch the standard library at any time.  The thread is a real one eve
 with its callers, because gevent's locks and queues are not made for several threads.
 """
 
+import _thread
 import asyncio
 import atexit
 import logging
 import os
+import select
 import selectors
 import socket
 import sys
@@ -28,9 +30,9 @@ _FAILING_S: Final = 2.0  # how long calls get to notice that the client has clos
 _PAUSE_S: Final = 2.0  # how long a fork waits for a thread to pause
 
 _log: Final = logging.getLogger("bft.client")
-_new_lock: Final = unpatched("_thread", "allocate_lock")
-_new_reentrant_lock: Final = unpatched("_thread", "RLock")
-_thread_id: Final = unpatched("_thread", "get_ident")
+_new_lock: Final = unpatched(_thread, "allocate_lock")
+_new_reentrant_lock: Final = unpatched(_thread, "RLock")
+_thread_id: Final = unpatched(_thread, "get_ident")
 
 
 class _Held(Protocol):
@@ -112,7 +114,7 @@ class _Call(Generic[T]):
 class _Selector(selectors.PollSelector):
     """Unlike epoll, poll keeps no state in the kernel that a forked child would share."""
 
-    _selector_cls = unpatched("select", "poll")  # gevent replaces this attribute of the base class
+    _selector_cls = unpatched(select, "poll")  # gevent replaces this attribute of the base class
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -356,7 +358,7 @@ async def _hold(
 
 
 def _real_socket(sock: socket.socket) -> socket.socket:
-    real: socket.socket = unpatched("socket", "socket")(fileno=sock.detach())
+    real: socket.socket = unpatched(socket, "socket")(fileno=sock.detach())
     real.setblocking(False)
     return real
 

@@ -4,6 +4,7 @@ A *lie* is an answer that a correct replica with an intact disk never gives. Sil
 lies. Like the log, the record belongs to the process, and so outlives its connections.
 """
 
+import _thread
 import logging
 import time
 from collections.abc import Callable
@@ -57,7 +58,7 @@ class LieRecord:
     """The time of the latest report of each lie. Any thread may use it."""
 
     def __init__(self) -> None:
-        self._lock = unpatched("_thread", "allocate_lock")()
+        self._lock = unpatched(_thread, "allocate_lock")()
         self._times: dict[Lie, float] = {}
         self.listeners: Final[list[Callable[[], None]]] = []  # called after each change; they must not raise
 

@@ -6,13 +6,14 @@ stream, and the child's copy of a socket would keep the connection open after th
 gevent replaces threads with greenlets, and sockets and lookups with ones that need its event loop in their thread.
 """
 
+import _thread
 import os
 import socket
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from importlib import import_module
+from types import ModuleType
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
@@ -44,11 +45,12 @@ def withhold_from_children(sock: socket.socket) -> None:
     _sockets.add(sock)
 
 
-def unpatched(module: str, name: str) -> Any:
+def unpatched(module: ModuleType, name: str) -> Any:
     """Return the standard library's own `module.name`, even if gevent has replaced it."""
-    if "gevent.monkey" in sys.modules:
-        return import_module("gevent.monkey").get_original(module, name)
-    return getattr(import_module(module), name)
+    monkey: Any = sys.modules.get("gevent.monkey")
+    if hasattr(monkey, "get_original"):  # not while another thread is still importing it
+        return monkey.get_original(module.__name__, name)
+    return getattr(module, name)
 
 
 def start_thread(function: Callable[[], object]) -> None:
@@ -56,7 +58,7 @@ def start_thread(function: Callable[[], object]) -> None:
 
     Under gevent a `threading.Thread` is a greenlet, and one that was started before the patching fails when it ends.
     """
-    unpatched("_thread", "start_new_thread")(function, ())
+    unpatched(_thread, "start_new_thread")(function, ())
 
 
 def compute_in_thread(function: Callable[[], T], future: Future[T]) -> Future[T]:

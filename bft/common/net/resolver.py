@@ -88,8 +88,8 @@ def _lookup_of(address: Address) -> Future[list[str]]:
 
 
 def _look_up(address: Address) -> list[str]:
-    found = unpatched("socket", "getaddrinfo")(address.host, address.port, type=socket.SOCK_STREAM)
-    getnameinfo = unpatched("socket", "getnameinfo")
+    found = unpatched(socket, "getaddrinfo")(address.host, address.port, type=socket.SOCK_STREAM)
+    getnameinfo = unpatched(socket, "getnameinfo")
     return [getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for *_, place in found]
 
 

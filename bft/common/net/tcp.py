@@ -89,10 +89,10 @@ def _discard(attempt: asyncio.Task[socket.socket]) -> None:
 
 
 async def _connect(host: str, port: int) -> socket.socket:
-    family, kind, protocol, _, place = unpatched("socket", "getaddrinfo")(
+    family, kind, protocol, _, place = unpatched(socket, "getaddrinfo")(
         host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
     )[0]
-    sock: socket.socket = unpatched("socket", "socket")(family, kind, protocol)
+    sock: socket.socket = unpatched(socket, "socket")(family, kind, protocol)
     withhold_from_children(sock)
     try:
         sock.setblocking(False)

@@ -74,9 +74,8 @@ class _Event:
     def wait(self, timeout_s: float | None = None) -> None:
         """Wait as a socket would, so that under gevent the other greenlets keep running."""
         gevent = _gevent()
-        if (
-            gevent is None or gevent.getcurrent() is gevent.get_hub()
-        ):  # the hub, which runs signal handlers, cannot yield
+        # The hub, which runs signal handlers, cannot yield.
+        if gevent is None or gevent.getcurrent() is gevent.get_hub():
             self.block_thread(timeout_s)
             return
         woken = import_module("gevent.event").Event()

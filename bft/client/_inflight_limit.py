@@ -1,12 +1,13 @@
 """Limits how many operations are under way at the same time, such as a client's proofs or a process's handshakes."""
 
+import _thread
 import asyncio
-import threading
 import time
 from collections import OrderedDict
 from contextlib import suppress
 from typing import Final
 
+from bft.common.net.forks import unpatched
 from bft.errors import Timeout
 
 RENEWAL_S: Final = 1.0
@@ -37,7 +38,7 @@ class InflightLimit:
 
     def __init__(self, slots: int) -> None:
         self._slots = slots
-        self._lock = threading.Lock()
+        self._lock = unpatched(_thread, "allocate_lock")()
         self._holders: OrderedDict[Claim, None] = OrderedDict()  # each renewal moves a claim to the end
         self._waiting: OrderedDict[Claim, None] = OrderedDict()
 

@@ -376,6 +376,8 @@ class ClientWatches:
         while backlog.waiting and backlog.fence is None:
             stream, _ = backlog.waiting.popitem(last=False)
             stream.ask(replica)
+            if stream in backlog.waiting:  # it has caused the next fence, and keeps its place
+                backlog.waiting.move_to_end(stream, last=False)
 
     def on_progress(self, replica: ReplicaId, progress: WatchProgress) -> None:
         for nonce in progress.named:

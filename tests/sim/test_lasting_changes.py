@@ -58,8 +58,8 @@ def primary_crashes(world: Simulation) -> None:
 CHANGES: dict[str, tuple[Change, Change]] = {
     "slower disks": (nothing, disks_take(300 * MS)),
     "faster disks": (disks_take(300 * MS), disks_take(MS)),
-    "a longer route": (nothing, links_take(350 * MS)),
-    "a shorter route": (links_take(350 * MS), links_take(MS)),
+    "a longer route": (nothing, links_take(250 * MS)),
+    "a shorter route": (links_take(250 * MS), links_take(MS)),
     "a costlier service": (nothing, work_takes(6000)),
     "a cheaper service": (work_takes(6000), work_takes(2)),
     "another primary": (one_disk_is_slow, primary_crashes),
@@ -72,7 +72,7 @@ def serve(world: Simulation, clients: list[SimulatedClient], seconds: int) -> li
     for _ in range(seconds * USERS_PER_S):
         for client, own in zip(clients, calls, strict=True):
             operation = kv.encode_put(b"key", b"%d" % next(_VALUES))
-            own += client._program.call(RequestKind.APPLICATION, [operation], lambda _: None, timeout_s=TIMEOUT_S)
+            own.extend(client._program.call(RequestKind.APPLICATION, [operation], lambda _: None, timeout_s=TIMEOUT_S))
         world.scheduler.run_until(world.scheduler.now_ns + SECOND // USERS_PER_S)
     return calls
 

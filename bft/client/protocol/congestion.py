@@ -26,6 +26,7 @@ _PAUSE_FACTOR: Final = 1.5
 _DELAY_MIN_S: Final = 0.001
 _BUNDLES: Final = 4  # the window is divided, so that sending, ordering and execution overlap
 _BUNDLE_COST_MIN: Final = REQUEST_COST  # a small window is only halved, because each bundle costs a signature
+_PROPOSED_S: Final = 0.5  # the work in a full pipeline
 _LUCK: Final = 1.5  # a request may be this many times faster than the path usually is
 _DOUBT_TIMEOUTS: Final = 0.5  # how long all requests are delayed before the path is measured
 _STEADY_TIMEOUTS: Final = 20  # the same during a known overload, to which measurements must add little
@@ -120,8 +121,7 @@ class CongestionWindow:
         delay = max(latency - path.seconds, _DELAY_MIN_S)
         rate = load.calls / delay
         target = min(_TARGET_S, self._slack / _TARGET_PART)
-        # Even without a queue, a busy path takes up to twice as long, because each phase waits for a sync in progress.
-        busy_s = min(path.seconds, self._slack / _TARGET_PART / 2) if load.calls > _FEW else 0.0
+        busy_s = self._busy_s(load)
         # The second term is the solution of: calls / rate = slack / 3 / sqrt(calls).
         calls = max(rate * (target + busy_s), (rate * self._slack / _TARGET_PART) ** (2 / 3))
         factor = calls / load.calls
@@ -133,6 +133,16 @@ class CongestionWindow:
             factor_max = max(_GROWTH, self._slack / 2 / max(latency, _DELAY_MIN_S))
             self._cost_max = max(self._cost_max, load.cost * min(factor, factor_max))
             path.on_prompt(now)
+
+    def _busy_s(self, load: Load) -> float:
+        """Return the delay that needs no queue: a busy path takes up to twice as long, because each phase has to wait.
+
+        A client with few calls in flight may be one of many in an overload, whose batches its measurement included.
+        """
+        path_s = self.path.seconds
+        if load.calls <= _FEW:
+            path_s = max(0.0, path_s - _PROPOSED_S)
+        return min(path_s, self._slack / _TARGET_PART)
 
     def back_off(self, latency: float, load: Load, *, latency_before: float, now: float) -> None:
         """Decide whether the queued calls have to wait for a pause, a probe or a measurement of the path."""

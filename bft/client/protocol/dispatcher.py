@@ -58,6 +58,7 @@ _SESSION_ID_BYTES: Final = 8
 _TO_ALL: Final = 2  # the second transmission goes to every replica
 _OVERDUE_LATENCIES: Final = 2
 _OVERDUE_MAX_S: Final = 10.0
+_BEYOND_CLONES: Final = 1 << 48  # request numbers
 IDLE_S: Final = 60.0  # after this long without an outcome, check that the session still exists
 CLOSING_S: Final = 1.0  # a client that closes its session waits for no request that is older than this
 
@@ -287,7 +288,9 @@ class Dispatcher:
         self.close(error)
         if window is None:
             return 0.0
-        number = window.next_number  # a full window is no obstacle, because the request abandons all earlier numbers
+        # The request abandons all earlier numbers, so a full window is no obstacle. A clone of this process must not
+        # get past it, because `_on_discarded` would take the discarded result of this no-op for that of its own call.
+        number = window.next_number + _BEYOND_CLONES
         self._exchanges[number] = self._exchange(Request(self._client, window.session, number, number, *NO_OP), [], now)
         self._send_first(self._exchanges[number], now)
         return max(0.0, waiting_since + CLOSING_S - now)

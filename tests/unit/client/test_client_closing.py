@@ -4,8 +4,13 @@ import pytest
 
 from bft.client._errors import closed_error
 from bft.client.protocol.dispatcher import CLOSING_S
+from bft.consensus.ports import Disposition
+from bft.errors import SessionLost
+from bft.execution.governance.ports import CertifiedClient
+from bft.execution.sessions import Session
 from bft.protocol.messages import ReplyStatus
-from tests.unit.client.world import ScriptedClient
+from bft_crypto.cutoffs import UNKNOWN
+from tests.unit.client.world import KEY, NAME, SESSION, ScriptedClient
 
 
 def close(world: ScriptedClient) -> float:
@@ -20,7 +25,7 @@ def test_closing_fails_the_calls_and_takes_a_new_number_even_if_the_window_is_fu
     (closing,) = world.take()
     assert waiter.ambiguous
     assert closing.message.is_closing
-    assert closing.message.number == 2
+    assert closing.message.number >= 2
 
 
 @pytest.mark.parametrize("status", [ReplyStatus.EXECUTED, ReplyStatus.RESULT_DISCARDED, ReplyStatus.UNKNOWN_SESSION])
@@ -32,6 +37,24 @@ def test_the_outcome_ends_the_closing_and_opens_no_other_session(status):
     assert world.dispatcher.in_flight == 0
     world.pass_time(100)
     assert world.take() == []
+
+
+def test_a_clone_is_not_told_that_its_write_has_executed_after_the_original_has_closed():
+    original = ScriptedClient.registered()
+    close(original)
+    (closing,) = original.take()
+    session = Session(SESSION, KEY.public.raw, CertifiedClient(NAME, b"", 1, False, UNKNOWN), nonce=1)
+    session.mark(closing.message.number, closing.message.acked)
+
+    clone = ScriptedClient.registered()
+    (write,) = clone.submit(b"write")
+    while not write.done():
+        (request,) = clone.take()
+        is_fresh = session.judge(request.message, 128) is Disposition.FRESH
+        clone.answer(
+            request, replicas=(0, 1), status=ReplyStatus.EXECUTED if is_fresh else ReplyStatus.RESULT_DISCARDED
+        )
+    assert isinstance(write.error, SessionLost)
 
 
 def test_a_client_does_not_wait_for_a_cluster_that_has_stopped_answering():

@@ -4,12 +4,14 @@ import asyncio
 from collections.abc import Callable
 from contextlib import aclosing
 from typing import Any, cast
+from unittest.mock import Mock
 
 from bft.client._feeds import TopicFeed
 from bft.client._watch import ASKED_MAX, PROGRESS_S, ClientWatches
+from bft.common.codec import MessageType, Watch, WatchAnswer, decode_body
 from bft.common.codec.sizes import WATCHES
 from bft.protocol.quorum import Quorums
-from tests.unit.client.test_client_subscriptions import SubscriberConnections, simulate
+from tests.unit.client.watched_replicas import LIMITS, SubscriberConnections, simulate
 
 FRAME_S = 0.005  # to read a page of the history
 TTL_S = 10
@@ -92,3 +94,22 @@ def test_waiting_watches_are_sent_on_a_new_connection_if_the_fence_was_lost():
         await opened
 
     simulate(main())
+
+
+async def test_the_watch_that_causes_the_next_fence_keeps_its_place():
+    connections = Mock()
+    watches = ClientWatches(Quorums.of(4), connections, watches_max=WATCHES)
+    followers = [watches.follow(TopicFeed(b"%d" % at, 1), 1, progress=False) for at in range(2 * ASKED_MAX + 2)]
+    waiting = [asyncio.ensure_future(anext(each)) for each in followers]
+    await asyncio.sleep(0)
+
+    def received() -> list[Watch]:
+        frames = [call.args[1] for call in connections.send.call_args_list if call.args[0] == 0]
+        return [decode_body(MessageType.WATCH, frame[6:], LIMITS).unverified for frame in frames]
+
+    for _ in range(2):
+        watches.on_answer(0, WatchAnswer(received()[-1].nonce, 1, b""))
+    assert [each.watch for each in received() if each.watch != WATCHES] == list(range(len(followers)))
+    for each in waiting:
+        each.cancel()
+    await asyncio.wait(waiting)

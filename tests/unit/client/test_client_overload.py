@@ -6,6 +6,7 @@ from bft import kv
 from bft.client.protocol.dispatcher import IDLE_S
 from bft.errors import Timeout
 from bft.protocol.contract.results import encode_ok
+from bft.protocol.messages import NO_OP
 from bft.protocol.renewals import is_renewal
 from tests.unit.client.queueing import Queueing
 from tests.unit.client.world import ScriptedClient
@@ -47,6 +48,23 @@ def test_a_path_that_becomes_slow_during_an_overload_is_noticed():
     cluster.path_s = 1.5
     cluster.offer(3, 15)
     assert cluster.goodput(3, 20) > 0.6
+
+
+def test_an_interrupted_measurement_of_the_path_does_not_hold_up_the_calls():
+    world = ScriptedClient.registered(bundles_max=1)
+    world.submit(b"slow")
+    world.pass_time(1)
+    world.answer(world.take()[0], replicas=(1, 2))
+    world.submit(b"slow too")
+    world.submit(b"waiting", timeout=30)
+    world.pass_time(4.5)
+    world.answer(world.take()[0], replicas=(1, 2))
+    (probe,) = world.take()
+    assert probe.message.operations == NO_OP[1]
+    world.dispatcher.on_disconnected(0, world.now)
+    world.take()
+    world.answer(probe, replicas=(1, 2))
+    assert [request.message.operations for request in world.take()] == [(b"waiting",)]
 
 
 def test_a_client_that_was_idle_measures_the_path_before_its_first_call():

@@ -709,10 +709,8 @@ class Dispatcher:
             again_at = min((e.resend_at for e in self._outstanding() if e.refusal), default=now)
             return Overloaded(text, retry_after=max(again_at - now, self._round_trip.timeout))
         why = "" if self.has_enough_connections() else self._connections.describe_errors()
-        if not why and self._outbox.answered_at > call.began:
-            why = _TOO_BUSY.format(self._outbox.latest_latency)
-        elif not why:
-            why = "no answer to earlier requests"
+        if not why:
+            why = _TOO_BUSY if self._outbox.answered_at > call.began else "no answer to earlier requests"
         return Timeout(f"the operation could not be sent in time: {why}", ambiguous=False)
 
 
@@ -724,8 +722,8 @@ def _not_authorised(text: str) -> Callable[[bool], BftError]:
 
 
 _TOO_BUSY: Final = (
-    "the cluster took {:.2f} s for its latest answer, and calls arrive faster than it answers them; run `bft doctor` "
-    "if it is usually faster, and otherwise make fewer calls or allow them more time"
+    "calls arrive faster than the cluster answers them; check with `bft doctor` whether it has become slow, and "
+    "otherwise make fewer calls or allow them more time"
 )
 # Reasons for leaving a session.
 _EVICTED: Final = "the replicas have evicted this session"

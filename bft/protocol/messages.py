@@ -91,6 +91,7 @@ class RequestKind(IntEnum):
 SERVICE_KINDS = RequestKind.APPLICATION, RequestKind.QUERY  # the service executes the operations
 # The kind and the operations of the no-op that a client sends, for example in place of a request that was refused.
 NO_OP = RequestKind.NO_OP, (b"",)
+URGENT_NO_OP = RequestKind.NO_OP, (b"\0",)  # overtakes like a lease renewal, so that a client can measure its path
 
 
 @final

@@ -6,7 +6,7 @@ the same.
 
 from typing import Final
 
-from bft.protocol.messages import Request, RequestKind
+from bft.protocol.messages import URGENT_NO_OP, Request, RequestKind
 
 _PREFIX: Final = b"\x92\x0a"  # see `bft.kv.encode_lease_keep_alive`
 RENEWAL_OPERATION_BYTES_MAX: Final = len(_PREFIX) + 9  # with a 64-bit id
@@ -17,6 +17,8 @@ def is_renewal(operation: bytes) -> bool:
     return len(operation) <= RENEWAL_OPERATION_BYTES_MAX and operation.startswith(_PREFIX)
 
 
-def has_only_renewals(request: Request) -> bool:
-    """Return whether a request does nothing but renew leases."""
-    return request.kind is RequestKind.APPLICATION and all(map(is_renewal, request.operations))
+def is_urgent(request: Request) -> bool:
+    """Return whether a request does nothing but renew leases, or is the no-op that overtakes as they do."""
+    if request.kind is RequestKind.APPLICATION:
+        return all(map(is_renewal, request.operations))
+    return (request.kind, request.operations) == URGENT_NO_OP

@@ -45,8 +45,8 @@ class PathLatency:
 
     A lasting delay is either a queue or a slower path, and only a queue is a reason to send less.  To find out, the
     client waits until it has nothing in flight, as BBR does (Cardwell et al., ACM Queue 14(5), 2016).  It then sends a
-    no-op to all replicas, because a relay overtakes the queue of the other clients.  The no-op waits only for the
-    batches that are already proposed, so the estimate cannot creep upwards during an overload.
+    no-op that overtakes the other clients' requests at the primary.  That no-op waits only for the batches that are
+    already proposed, so the estimate cannot creep upwards during an overload.
     """
 
     def __init__(self) -> None:
@@ -147,18 +147,19 @@ class CongestionWindow:
     def back_off(self, latency: float, load: Load, *, latency_before: float, now: float) -> None:
         """Decide whether the queued calls have to wait for a pause, a probe or a measurement of the path."""
         if load.calls <= _FEW:
-            self._pause_or_probe(latency, latency_before=latency_before, now=now)
+            self._pause_or_probe(latency, load, latency_before=latency_before, now=now)
         if not self.awaits_probe:  # the probe has to wait in the queue, so it cannot measure the path
             self.path.doubt_if_due(now, timeout=self.path.seconds + self._slack)
 
-    def _pause_or_probe(self, latency: float, *, latency_before: float, now: float) -> None:
+    def _pause_or_probe(self, latency: float, load: Load, *, latency_before: float, now: float) -> None:
         """React to a request that was slow although only a few calls were in flight.
 
         Even one call for each client can be too many.  A pause requires two slow answers in a row.  After a single
         one, a probe is needed if a call would fail that had waited for this latency and then took as long itself.
         """
         path_s = self.path.seconds
-        excess = min(latency, latency_before) - path_s - self._slack / _TARGET_PART
+        unqueued_s = max(0.0, path_s - _PROPOSED_S) + self._busy_s(load)
+        excess = min(latency, latency_before) - unqueued_s - self._slack / _TARGET_PART
         if excess > 0:
             self._paused_until = now + min(_PAUSE_FACTOR * excess, path_s + self._slack)
             self.awaits_probe = False

@@ -32,6 +32,7 @@ from bft.errors import ApplicationError, BftError, Overloaded, RolledBack, Sessi
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import (
     NO_OP,
+    URGENT_NO_OP,
     ClientKey,
     EarlyReply,
     Outcome,
@@ -198,19 +199,16 @@ class Dispatcher:
             return
         if now > self._session_fresh_until:
             # The replicas may have evicted the idle session. Probe it with a no-op request, so that no real call has
-            # to fail with "may have executed".
+            # to fail with "may have executed". That also measures the path, which may have changed meanwhile.
             if len(self._outbox) and not self._exchanges:
-                check = self._begin(window, *NO_OP, [], now)
-                check.measures_path = True  # which may have changed meanwhile too
-                self._send_first(check, now)
+                self._send_first(self._begin(window, *URGENT_NO_OP, [], now), now)
             return
         begun = []
         while window.is_open and (calls := self._next_bundle(window, now)):
             begun.append(self._begin(window, calls[0].kind, tuple([call.operation for call in calls]), calls, now))
         if window.is_open and self._outbox.needs_probe(self._exchanges.values()):
-            probe = self._begin(window, *NO_OP, [], now)
-            probe.measures_path = self._outbox.measures_path
-            begun.append(probe)
+            probe = URGENT_NO_OP if self._outbox.measures_path else NO_OP
+            begun.append(self._begin(window, *probe, [], now))
         for exchange in begun:  # a separate loop, because `PrimaryProbe` needs the number of outstanding requests
             self._send_first(exchange, now)
 
@@ -506,7 +504,7 @@ class Dispatcher:
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
         is_sampled = exchange.is_small and self._probe.chooses(now, outstanding=max(1, len(self._exchanges)))
-        must_overtake = exchange.measures_path or (exchange.is_renewal and exchange.load.calls > 0)
+        must_overtake = exchange.is_renewal and exchange.load.calls > 0
         exchange.to_all = is_sampled or must_overtake or not self._connections.is_up(self.primary)
         if exchange.to_all:
             for replica in range(self._quorums.n):

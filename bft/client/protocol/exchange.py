@@ -9,7 +9,7 @@ from bft.client.protocol.bundler import PendingCall, cost_of
 from bft.client.protocol.collector import ReplyCollector
 from bft.client.protocol.congestion import Load
 from bft.consensus.scheduling.cost import declared
-from bft.protocol.messages import Authenticated, ReplicaId, Request, RequestKind, Seq
+from bft.protocol.messages import URGENT_NO_OP, Authenticated, ReplicaId, Request, RequestKind, Seq
 from bft.protocol.renewals import is_renewal
 from bft.protocol.rules.prices import SMALL
 
@@ -33,7 +33,6 @@ class Exchange:
     after: Seq = 0  # a batch that was already ordered when the request was signed
     after_own: Seq = 0  # the batch of the client's latest result at that time
     checks_session: bool = False  # a no-op whose `calls` were sent earlier, and whose results were discarded
-    measures_path: bool = False  # a no-op that overtakes the replicas' queues
     in_place_of: "Exchange | None" = None  # an earlier request with the same number, which may execute instead
     withdrawn_for: str = ""  # why f+1 replicas refused that request
     attempts: int = 0
@@ -61,6 +60,12 @@ class Exchange:
     def vouchers(self) -> "Vouchers | None":
         """The vouchers of the request's only call, if the caller wants a receipt."""
         return self.calls[0].vouchers if self.calls else None
+
+    @property
+    def measures_path(self) -> bool:
+        """Whether this is the no-op that overtakes the primary's queue, or has replaced it."""
+        message = (self.in_place_of or self).request.message
+        return (message.kind, message.operations) == URGENT_NO_OP
 
     @property
     def is_small(self) -> bool:

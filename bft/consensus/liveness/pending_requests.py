@@ -36,7 +36,7 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.rejections import Rejection
-from bft.protocol.renewals import has_only_renewals
+from bft.protocol.renewals import is_urgent
 from bft.protocol.rules.prices import SMALL
 from bft_crypto.names import tenant_of
 
@@ -104,7 +104,7 @@ class PendingRequests:
         account = tenant
         if is_command:
             account += OF_ADMINISTRATORS
-        elif has_only_renewals(request.message):
+        elif is_urgent(request.message):
             account += OF_RENEWALS
         if is_command or not name or self._executor.has_any_right(name):
             reason = self.refusal(request) or self._admit(request, tenant, account)

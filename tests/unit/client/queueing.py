@@ -1,7 +1,6 @@
 """Real dispatchers in front of a single queue with a fixed capacity, on virtual time."""
 
 import math
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush
@@ -10,7 +9,7 @@ from random import Random
 
 from bft.client.protocol.bundler import PendingCall
 from bft.errors import BftError
-from bft.protocol.messages import NO_OP, Authenticated, Request
+from bft.protocol.messages import NO_OP, URGENT_NO_OP, Authenticated, Request
 from tests.unit.client.world import ScriptedClient, Waiter
 
 _PIPELINE_S = 0.5  # the work that is already proposed, and cannot be overtaken
@@ -20,7 +19,7 @@ _NO_OP_WORK = 0.4  # relative to a call
 class Queueing:
     """A cluster that executes `capacity` calls a second, in the order in which the clients send them.
 
-    Each request also takes `path_s` for the network and the disks.  A no-op that the backups relay overtakes the queue.
+    Each request also takes `path_s` for the network and the disks.  An urgent no-op overtakes the queue.
     """
 
     def __init__(self, *, capacity: float, clients: int = 1) -> None:
@@ -75,23 +74,22 @@ class Queueing:
 
     def _wake(self, client: ScriptedClient) -> None:
         client.dispatcher.on_deadline(self.now)
-        receivers = Counter(request.digest for _, request in client.connections.sent)
         for request in client.take():
             if request.message.number > self._numbers[client]:
                 self._numbers[client] = request.message.number
-                done_at = self._execute(request.message.operations, is_relayed=receivers[request.digest] > 1)
+                done_at = self._execute(request.message.operations)
                 self._at(done_at + self.path_s, partial(self._answer, client, request))
         due = client.dispatcher.next_deadline
         if not self.now < self._timers[client] <= due:
             self._timers[client] = due
             self._at(due, partial(self._wake, client))
 
-    def _execute(self, operations: tuple[bytes, ...], *, is_relayed: bool) -> float:
+    def _execute(self, operations: tuple[bytes, ...]) -> float:
         """Queue a request, and return when it is done."""
-        is_no_op = operations == NO_OP[1]
-        work = _NO_OP_WORK if is_no_op else len(operations)
+        is_urgent = operations == URGENT_NO_OP[1]
+        work = _NO_OP_WORK if is_urgent or operations == NO_OP[1] else len(operations)
         self.busy_until = max(self.busy_until, self.now) + work / self.capacity
-        return min(self.busy_until, self.now + _PIPELINE_S) if is_no_op and is_relayed else self.busy_until
+        return min(self.busy_until, self.now + _PIPELINE_S) if is_urgent else self.busy_until
 
     def _answer(self, client: ScriptedClient, request: Authenticated[Request]) -> None:
         waiters = [

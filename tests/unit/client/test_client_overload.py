@@ -6,7 +6,7 @@ from bft import kv
 from bft.client.protocol.dispatcher import IDLE_S
 from bft.errors import Timeout
 from bft.protocol.contract.results import encode_ok
-from bft.protocol.messages import NO_OP
+from bft.protocol.messages import URGENT_NO_OP
 from bft.protocol.renewals import is_renewal
 from tests.unit.client.queueing import Queueing
 from tests.unit.client.world import ScriptedClient
@@ -60,7 +60,7 @@ def test_an_interrupted_measurement_of_the_path_does_not_hold_up_the_calls():
     world.pass_time(4.5)
     world.answer(world.take()[0], replicas=(1, 2))
     (probe,) = world.take()
-    assert probe.message.operations == NO_OP[1]
+    assert probe.message.operations == URGENT_NO_OP[1]
     world.dispatcher.on_disconnected(0, world.now)
     world.take()
     world.answer(probe, replicas=(1, 2))

@@ -4,7 +4,7 @@ from typing import Any
 
 from bft.consensus.events import ClientRequest
 from bft.kv import encode_lease_keep_alive
-from bft.protocol.messages import Authenticated, Proposal, Request
+from bft.protocol.messages import Authenticated, Proposal, Request, RequestKind
 from bft.service import Context, StateMachine
 from bft.sim.signatures.symbolic import symbolic_name
 from tests.consensus.paper.stage import Stage, sent
@@ -33,6 +33,10 @@ def request_of(tenant: int, number: int, *, size: int = 4, result: int = 0) -> A
 
 def renewal_of(tenant: int, number: int) -> Authenticated[Request]:
     return operation(number, encode_lease_keep_alive(1), client=key_of(tenant), session=SESSION + tenant)
+
+
+def no_op_of(tenant: int, number: int, operations: tuple[bytes]) -> Authenticated[Request]:
+    return operation(number, *operations, client=key_of(tenant), session=SESSION + tenant, kind=RequestKind.NO_OP)
 
 
 def with_tenants(me: int, *, tenants: int = TENANT_COUNT, **overrides: Any) -> Stage:

@@ -2,11 +2,11 @@
 
 from bft.consensus.scheduling.cost import declared
 from bft.consensus.scheduling.request_pool import ENTRY_BYTES, EXPEDITED_MAX
-from bft.protocol.messages import Proposal, Request
+from bft.protocol.messages import NO_OP, URGENT_NO_OP, Proposal, Request
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rules.prices import SMALL
 from tests.consensus.paper.stage import Stage, left, sent
-from tests.unit.consensus.tenants import ask, commit, proposed, renewal_of, request_of, with_tenants
+from tests.unit.consensus.tenants import ask, commit, no_op_of, proposed, renewal_of, request_of, with_tenants
 
 
 def relayed(backup: Stage) -> set[Request]:
@@ -52,6 +52,11 @@ def test_a_primary_that_executes_slowly_proposes_small_batches():
 def test_renewals_overtake_the_requests_of_their_tenant_in_order():
     requests = [request_of(0, 1), renewal_of(0, 2), renewal_of(0, 3)]
     assert [each.message.number for each in proposed(ask(with_tenants(0), *requests))] == [2, 3, 1]
+
+
+def test_only_the_urgent_no_op_overtakes():
+    requests = [request_of(0, 1), no_op_of(0, 2, NO_OP[1]), no_op_of(0, 3, URGENT_NO_OP[1])]
+    assert [each.message.number for each in proposed(ask(with_tenants(0), *requests))] == [3, 1, 2]
 
 
 def test_a_renewal_is_admitted_although_its_tenant_has_filled_the_pool():

@@ -3043,7 +3043,9 @@ MUTANTS = (
     ),
     # --- ordered queries
     # --- disk space
-    Mutant("disk: the no-op is judged", _EXECUTOR, " or (request.kind, request.operations) == NO_OP", ""),
+    Mutant(
+        "disk: the no-op is judged", _EXECUTOR, " or (request.kind, request.operations) in (NO_OP, URGENT_NO_OP)", ""
+    ),
     Mutant(
         "disk: a request without a session passes",
         _EXECUTOR,

@@ -19,7 +19,6 @@ from bft_bench.systems.statuses import Status
 
 _SETTLE_S: Final = 30.0
 _POLL_S: Final = 0.1
-_IDLE_S: Final = 60.0  # after this long without a result, the SDK checks its session with a no-op
 _OWN_CALLS: Final = "the workload calls the SDK itself, and the benchmark has no model of those calls"
 
 
@@ -182,8 +181,6 @@ def _once(options: BenchOptions, statuses: Sequence[Status], record: LoadRecord)
     if record.fast_reads:
         found += f"; {record.fast_reads} fast reads besides"
     surplus = executed - record.ordered - record.failed
-    if 0 < surplus <= options.clients * ((options.warmup_s + options.duration_s) // _IDLE_S):
-        return Check(claim, Verdict.UNCHECKED, f"the replicas also count the no-ops of idle clients ({found})")
     has_counted_all = any(status and status["executed_batches"] >= status["last_executed"] for status in statuses)
     if executed < record.ordered and not (has_counted_all and _agree(_correct(options, statuses).values())):
         return Check(claim, Verdict.UNCHECKED, f"the replicas lag, or skipped batches by state transfer ({found})")

@@ -9,6 +9,7 @@ from urllib.request import urlopen
 
 import pytest
 
+import bft
 from bft.errors import ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import launcher
@@ -22,7 +23,7 @@ from tests.unit.cli.dashboard import fetch, served
 pytestmark = pytest.mark.e2e
 
 REFUSING = "raise ApplicationError('closed', 'no refunds')"
-FIRST_CALL = 4  # its batch: `bft cluster up` publishes the release, and each client first opens a session
+FIRST_CALL = 5  # its batch: `bft cluster up` publishes the release, and each client opens and closes a session
 REFUND = r"request \d+ of default \(refund\) in batch \d+"
 
 
@@ -48,7 +49,7 @@ def test_changed_results_abort_a_rolling_restart_and_the_old_code_still_starts(
 ) -> None:
     unbound.up()
     assert call(unbound, "sell", "item=vase") == "100"
-    wait_until(lambda: executed(unbound) == [2] * 4)
+    wait_until(lambda: executed(unbound) == [3] * 4)
     code.install(price=90)
     told = unbound.bft("cluster", "restart", unbound.directory, code=ExitCode.SERVICE)
     assert re.search(r"refusing to start.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
@@ -102,7 +103,7 @@ def test_killed_replicas_refuse_to_start_until_changed_results_are_accepted(
     shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
-    wait_until(lambda: executed(shop) == [FIRST_CALL] * 4)
+    wait_until(lambda: executed(shop) == [FIRST_CALL + 1] * 4)
     wait_until(lambda: are_wals_written(shop))
     shop.bft("replica", "accept-results", shop.replica(0), code=ExitCode.ENVIRONMENT)  # it is still running
     for replica in range(4):
@@ -123,12 +124,13 @@ def test_a_restart_detects_changed_writes_in_the_last_batch_before_a_crash(
     code.install(refund=f"self.refunded.put(ctx, item, {DISCOUNTED})")
     shop = found()
     shop.up()
-    call(shop, "refund", "item=vase")
-    wait_until(lambda: executed(shop) == [FIRST_CALL] * 4)
-    kill(shop, 3)
-    monkeypatch.setenv(DISCOUNT, "10")
-    launcher.start(shop.replica(3))
-    wait_until(lambda: not runs(shop)[3] or shop.status()["replicas"][3].get("last_executed") == FIRST_CALL)
+    with bft.sync.connect(shop.directory) as client:  # closing it adds a batch
+        client.call(b'["refund",{"item":"vase"}]')
+        wait_until(lambda: executed(shop) == [FIRST_CALL] * 4)
+        kill(shop, 3)
+        monkeypatch.setenv(DISCOUNT, "10")
+        launcher.start(shop.replica(3))
+        wait_until(lambda: not runs(shop)[3] or shop.status()["replicas"][3].get("last_executed") == FIRST_CALL)
     assert re.search(f"replica 3 is not running.*refusing to start.* {REFUND}", doctor(shop, ExitCode.OK))
 
 

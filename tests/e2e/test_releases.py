@@ -203,7 +203,7 @@ def test_resume_overrides_the_approval_to_end_a_halt(found: Found, code: ShopCod
     shop.up()
     call(shop, "refund", "item=vase")
     code.install(refund="self.refunded.put(ctx, item, ctx.time_ns)")
-    for _ in range(WINDOW // 2):
+    for _ in range(2):  # three batches each: past the first checkpoint, but within the window
         call(shop, "sell", "item=vase")
     assert "has resumed" in shop.bft("cluster", "resume", shop.directory, "--accept-results")
     upgrade(shop)

@@ -214,7 +214,7 @@ def test_resume_prevents_a_halt_even_after_an_unsuccessful_first_attempt(found: 
     set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
     shop.up()
     call(shop, "refund", "item=vase")
-    for _ in range(WINDOW // 2):
+    for _ in range(2):  # three batches each: past the first checkpoint, but within the window
         call(shop, "sell", "item=vase")
     assert "refunded/vase" in doctor(shop, ExitCode.DIVERGED)
     assert "same state" in resume(shop, "--accept-results", "--timeout", "8", code=ExitCode.UNAVAILABLE)

@@ -1,9 +1,8 @@
 """Services that read the wrong clock, and a cluster that they halt."""
 
-import json
-
+import bft
 from tests.e2e.harness import ProcessCluster, wait_until
-from tests.e2e.shop import WINDOW, call
+from tests.e2e.shop import WINDOW
 
 BY_LOCAL_CLOCK = "self.refunded.put(ctx, item, time.time_ns())"
 BY_AGREED_CLOCK = "self.refunded.put(ctx, item, ctx.time_ns)"
@@ -15,8 +14,9 @@ def executed(cluster: ProcessCluster) -> list[int]:
 
 def halt(cluster: ProcessCluster) -> int:
     """Refund once, and sell until the first window is used up.  Return the acknowledged total."""
-    refund = json.loads(call(cluster, "refund", "item=vase", "--json"))
-    sales = (WINDOW - refund["seq"]) // 2  # two batches each, with the session
-    totals = [call(cluster, "sell", "item=vase") for _ in range(sales)]
+    with bft.sync.connect(cluster.directory) as client:
+        result = client.call(b'["refund",{"item":"vase"}]')
+        while result.seq < WINDOW:
+            result = client.call(b'["sell",{"item":"vase"}]')
     wait_until(lambda: executed(cluster) == [WINDOW] * 4)
-    return int(totals[-1])
+    return int(result.value)

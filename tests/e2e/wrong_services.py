@@ -6,6 +6,7 @@ from tests.e2e.shop import WINDOW
 
 BY_LOCAL_CLOCK = "self.refunded.put(ctx, item, time.time_ns())"
 BY_AGREED_CLOCK = "self.refunded.put(ctx, item, ctx.time_ns)"
+HALTED_AT = WINDOW // 2 + WINDOW  # the first call comes after the first checkpoint, which is therefore stable
 
 
 def executed(cluster: ProcessCluster) -> list[int]:
@@ -13,10 +14,10 @@ def executed(cluster: ProcessCluster) -> list[int]:
 
 
 def halt(cluster: ProcessCluster) -> int:
-    """Refund once, and sell until the first window is used up.  Return the acknowledged total."""
+    """Refund once, and sell until the window is used up.  Return the acknowledged total."""
     with bft.sync.connect(cluster.directory) as client:
         result = client.call(b'["refund",{"item":"vase"}]')
-        while result.seq < WINDOW:
+        while result.seq < HALTED_AT:
             result = client.call(b'["sell",{"item":"vase"}]')
-    wait_until(lambda: executed(cluster) == [WINDOW] * 4)
+    wait_until(lambda: executed(cluster) == [HALTED_AT] * 4)
     return int(result.value)

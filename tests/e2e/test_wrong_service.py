@@ -242,7 +242,8 @@ def test_a_consortiums_halt_ends_when_a_quorum_of_members_resumes(found_members:
     told = resume(south, "--accept-results", "--timeout", "8", code=ExitCode.UNAVAILABLE)
     assert "each member must run this command" in told  # no member releases the votes of another
     resume(north, "--timeout", "8", code=ExitCode.UNAVAILABLE)
-    assert "has resumed" in resume(east)
+    (stable,) = re.findall(r"has resumed: checkpoint (\d+) is stable", resume(east))
+    assert int(stable) >= HALTED_AT  # the cluster may already have reached the next checkpoint
     assert int(call(west, "sell", "item=vase")) == total + 100
     wait_until(lambda: len({replica["state_root"] for replica in west.status()["replicas"]}) == 1)  # west is repaired
 

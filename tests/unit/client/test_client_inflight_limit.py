@@ -69,7 +69,9 @@ async def test_a_call_that_times_out_waiting_for_a_slot_leaves_the_queue():
 def test_the_limit_holds_across_threads(monkeypatch):
     monkeypatch.setattr(_inflight_limit, "RENEWAL_S", 3600)  # so that a lost wake-up is not repaired
     monkeypatch.setattr(_inflight_limit, "LAPSE_S", 7200)
-    limit, holders, counts = InflightLimit(2), set(), []
+    limit = InflightLimit(2)
+    holders = set()
+    counts = []
 
     async def take_turns() -> None:
         for _ in range(50):

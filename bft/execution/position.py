@@ -50,9 +50,14 @@ class Position:
 
 def position_in(snapshot: Snapshot) -> tuple[Position, Versions]:
     """Return a state's position and versions, or the initial ones if it has none stored.  Raises ValueError."""
-    restored = snapshot.get(SystemRecord.LOST_OFFSETS.tree_key())
+    return read_position(lambda kind: snapshot.get(kind.tree_key()))
+
+
+def read_position(read: Callable[[SystemRecord], bytes | None]) -> tuple[Position, Versions]:
+    """Do as `position_in`, for the state whose system records `read` returns."""
+    restored = read(SystemRecord.LOST_OFFSETS)
     lost_offsets = range(*_LOST_OFFSETS.unpack(restored)) if restored else range(0)
-    record = snapshot.get(SystemRecord.POSITION.tree_key())
+    record = read(SystemRecord.POSITION)
     if not record:
         return Position(lost_offsets=lost_offsets), FIRST
     if len(record) != _POSITION.size:

@@ -1,6 +1,6 @@
 """The replicated state: its parts, the steps of a batch, its root, and the adoption of another state."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from bft.execution.checkpoints import HeldCheckpoints
@@ -10,11 +10,11 @@ from bft.execution.governance.versions import Versions
 from bft.execution.in_force import InForce
 from bft.execution.journal.tree import Emitted
 from bft.execution.operations import Operations
-from bft.execution.position import Position, position_in
+from bft.execution.position import Position, position_in, read_position
 from bft.execution.reads import Reads
 from bft.execution.service_calls import ServiceCalls, hooks_of
 from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.store import Store
+from bft.execution.state.store import PausedStore, Store
 from bft.execution.state.system_records import SystemRecord
 from bft.execution.state_fetch import StateFetch
 from bft.execution.timers import ServiceTimers
@@ -164,18 +164,34 @@ class ReplicatedState:
         self.records.put(SystemRecord.POSITION, self.position.record(self.in_force.versions))
         self.records.put(SystemRecord.LONG_KEYS, bytes_of(self._store.long_keys) if self._store.long_keys else None)
 
+    # --- another state
+
+    def pause(self) -> PausedStore:
+        """Store all blocks, and return the rest of the state for `resume`.  Call this between batches."""
+        self._record_position()
+        return self._store.pause()
+
+    def resume(self, paused: PausedStore) -> None:
+        """Continue a paused state that has the same blocks.  Raises UnknownVersion."""
+        self._store.resume(paused)
+        position, versions = read_position(self.records.get)
+        settings = decode_settings(self.records.get(SystemRecord.SETTINGS) or b"")
+        self._on_loaded(position, versions, settings)
+
     def _adopt(self, seq: int, snapshot: Snapshot) -> None:
         """Continue from a snapshot.  Raises ValueError before changing anything, or UnknownVersion afterwards."""
         position, versions = position_in(snapshot)
-        space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
-        policy = snapshot.get(SystemRecord.POLICY.tree_key())
         settings = decode_settings(snapshot.get(SystemRecord.SETTINGS.tree_key()) or b"")
         long_keys = snapshot.get(SystemRecord.LONG_KEYS.tree_key())
-        pause = snapshot.get(SystemRecord.TIMER_PAUSE.tree_key())
         self._store.load(snapshot, long_keys=int.from_bytes(long_keys or b""))
         self._store.pinned[seq] = snapshot
+        self._on_loaded(position, versions, settings)
+
+    def _on_loaded(self, position: Position, versions: Versions, settings: Mapping[str, int]) -> None:
+        space = self.records.get(SystemRecord.SPACE_AT_REFUSAL)
+        policy = self.records.get(SystemRecord.POLICY)
         self.position.move_to(position)
         self._workspace.events.load()
         self._workspace.space_at_refusal = None if space is None else int.from_bytes(space, signed=True)
-        self.timers.load(pause)
+        self.timers.load(self.records.get(SystemRecord.TIMER_PAUSE))
         self.in_force.load(Policy.decode(policy) if policy else Policy(), settings, versions)

@@ -1,8 +1,12 @@
 """Each execution version reproduces its recorded results, state roots and work, so no rule changes unnoticed."""
 
+from typing import Any
+
 import pytest
 
 from tests.golden.executions.compare import RECORDINGS, RELEASE_OF_VERSION, difference
+from tests.golden.executions.pausing import resumed
+from tests.golden.executions.script import Script
 
 # The oldest and the newest version differ in every rule, so `make test` leaves those in between to `make test-all`.
 OLDEST, *BETWEEN, NEWEST = RELEASE_OF_VERSION
@@ -19,3 +23,20 @@ ADVICE = (
 def test_each_execution_version_reproduces_its_recording(version: int, name: str) -> None:
     if found := difference(name, version):
         pytest.fail(f"{found}\n{ADVICE}", pytrace=False)
+
+
+@pytest.mark.parametrize("name", [name for name in RECORDINGS if not name.startswith("depths")])  # they have no batches
+@pytest.mark.parametrize("version", RELEASE_OF_VERSION)
+def test_a_pause_before_every_batch_changes_no_recording(version: int, name: str, monkeypatch: pytest.MonkeyPatch):
+    execute = Script.batch
+    pauses = []
+
+    def pause_and_execute(script: Script, *arguments: Any, **options: Any) -> str:
+        script.execution = resumed(script.execution)
+        script.state = script.execution.state
+        pauses.append(script.execution.last_executed)
+        return execute(script, *arguments, **options)
+
+    monkeypatch.setattr(Script, "batch", pause_and_execute)
+    assert difference(name, version) is None
+    assert pauses

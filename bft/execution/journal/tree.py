@@ -6,7 +6,7 @@ a replica that has fetched the state continues with the same tree.
 
 from collections.abc import Callable, Container, Sequence
 from hashlib import sha256
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from bft.execution.journal.entries import JournalEnd, JournalEntry
 from bft.execution.journal.records import SALT_BYTES, JournalEvent, encode_record
@@ -38,6 +38,15 @@ def bytes_by_request(emitted: Sequence[Emitted]) -> dict[int, int]:
     for _, request, _, topic, data in emitted:
         sizes[request] = sizes.get(request, 0) + _EVENT_BYTES + len(topic) + len(data)
     return sizes
+
+
+class PausedJournal(NamedTuple):
+    """The fields of a `JournalTree` that are not in the system records."""
+
+    checkpoint: tuple[Seq, Digest]
+    since_ns: int
+    has_news: bool
+    recent_secrets: dict[Seq, bytes]
 
 
 class JournalTree:
@@ -125,6 +134,15 @@ class JournalTree:
         self._checkpoint = (seq, state)
         self._since_ns = clock_ns
         self._has_news = False
+
+    def pause(self) -> PausedJournal:
+        return PausedJournal(self._checkpoint, self._since_ns, self._has_news, dict(self.recent_secrets))
+
+    def resume(self, paused: PausedJournal) -> None:
+        self._checkpoint = paused.checkpoint
+        self._since_ns = paused.since_ns
+        self._has_news = paused.has_news
+        self.recent_secrets.update(paused.recent_secrets)
 
     def flush(self, records: SystemRecords) -> None:
         if self.edge.size:

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Iterator
 from hashlib import sha256
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -32,6 +32,19 @@ class Tally(Struct, frozen=True):
     grown: int  # see `WorkingTree.grown`
     replaced: int  # see `WorkingTree.replaced`
     credit: int  # see `KeySpace.key_credit`
+
+
+class PausedStore(NamedTuple):
+    """A `Store` between two batches.  Each tree is represented by the name of its top block."""
+
+    top: bytes  # of the working tree, as are the next three fields
+    generation: int
+    long_keys: int
+    replaced: int
+    system_changes: list[tuple[bytes, bytes | None]]  # not in the tree yet
+    latest: bytes | None
+    saved: bytes | None
+    pinned: dict[int, bytes]
 
 
 class KeySpaces:
@@ -169,6 +182,32 @@ class Store(KeySpaces):
         self._tree.long_keys = long_keys
         for space in spaces:
             space.load(self._tree)
+
+    def pause(self) -> PausedStore:
+        """Store all changed nodes, and return the rest for `resume`.  This affects no root."""
+        tree = self._tree
+        return PausedStore(
+            top=tree.top_name(),
+            generation=tree.generation,
+            long_keys=tree.long_keys,
+            replaced=tree.replaced,
+            system_changes=self.system.changes(),
+            latest=None if self.latest is None else self.latest.name,
+            saved=None if self.saved is None else self.saved.name,
+            pinned={seq: snapshot.name for seq, snapshot in self.pinned.items()},
+        )
+
+    def resume(self, paused: PausedStore) -> None:
+        """Continue a paused store that has the same blocks.  Its garbage is left to the scrub, as after a restart."""
+        self.load(Snapshot(self.blocks, paused.top), long_keys=paused.long_keys)
+        self._tree.generation = paused.generation
+        self._tree.replaced = paused.replaced
+        self.remnants.outdated_until = paused.generation - 1
+        for key, value in paused.system_changes:
+            self.system.set(key.removeprefix(SYSTEM_PREFIX), value)
+        self.latest = None if paused.latest is None else Snapshot(self.blocks, paused.latest)
+        self.saved = None if paused.saved is None else Snapshot(self.blocks, paused.saved)
+        self.pinned = {seq: Snapshot(self.blocks, name) for seq, name in paused.pinned.items()}
 
     def delete_service_data(self) -> None:
         """Delete the service's keys and events, but keep the system records.  Only `bft dev` does this."""

@@ -244,12 +244,11 @@ def _ready(script: Transcript, replica: str, subject: bytes) -> Request:
 
 
 def _switch_to(script: Transcript, version: int) -> None:
-    in_force = script.state.in_force
-    versions = Versions(in_force.versions.bft, version)
+    versions = Versions(script.state.in_force.versions.bft, version)
     _approve(script, _SECOND_FILES, version)
     for replica in ("ada", "eve", "bob"):  # eve is not a replica
         script.step("a roll call", _ready(script, replica, Runs(digest_of(_SECOND_FILES), versions).encode()))
-    assert in_force.versions == versions
+    assert script.state.in_force.versions == versions
 
 
 def _migration(script: Transcript) -> None:

@@ -159,7 +159,7 @@ def _leases(script: Script) -> Iterator[str]:
 
 
 def _limits(script: Script) -> Iterator[str]:
-    batch, call, state = script.batch, script.call, script.state
+    batch, call = script.batch, script.call
     yield batch("results that fill a request", call("ada", *[kv.encode_range()] * 9, kv.encode_put(b"late", b"")))
     yield batch(
         "a key and a value too long", call("ada", kv.encode_put(b"k" * 4001, b""), kv.encode_put(b"k", BIG + BIG))
@@ -171,7 +171,7 @@ def _limits(script: Script) -> Iterator[str]:
     yield batch("results too large", call("ada", kv.encode_txn((), (Get(b"big0"), Get(b"big1")))))
     compares = [Compare.value(b"big0", "!=", b"other")] * 100
     yield batch("conditions on a large value", call("ada", kv.encode_txn(compares)))
-    yield batch("a limit", *script.policy(("store-limit", state.reads.store_bytes + 1500)))
+    yield batch("a limit", *script.policy(("store-limit", script.state.reads.store_bytes + 1500)))
     yield batch("a full store", *[call("ada", kv.encode_put(b"f%d" % i, b"f" * 200)) for i in range(4)])
     yield batch("the status of a full store", call("ada", kv.encode_status()))
     yield batch(
@@ -179,7 +179,8 @@ def _limits(script: Script) -> Iterator[str]:
         call("ada", kv.encode_delete(b"big0"), kv.encode_delete_range(b"big"), kv.encode_put(b"f9", b"")),
     )
     yield batch("too much history", call("ada", kv.encode_status(), kv.encode_events(50)))
-    yield batch("a higher limit", *script.policy(("store-limit", state.in_force.policy.store_bytes_max + (1 << 20))))
+    limit = script.state.in_force.policy.store_bytes_max
+    yield batch("a higher limit", *script.policy(("store-limit", limit + (1 << 20))))
 
 
 def _access_control(script: Script) -> Iterator[str]:

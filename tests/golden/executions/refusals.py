@@ -208,7 +208,8 @@ def _of_the_store(version: int) -> Cases:
     }
     yield from scene.each("ada", operations)
     yield from scene.each("ada", {"a put as a query": kv.encode_put(b"k", b"")}, RequestKind.QUERY)
-    service.set_limits({"history_bytes": -1024 * MIB, "history_seconds": 0, "leases_per_tenant": 1})
+    service.first_limits = {"history_bytes": -1024 * MIB, "history_seconds": 0, "leases_per_tenant": 1}
+    service.set_limits(service.first_limits)
     yield from scene.each("ada", {"too much history": kv.encode_put(b"k", b"")})
     yield "too many alarms", scene.result(scene.call("ada", *[kv.encode_alarm(n, is_set=True) for n in range(17)]))
     yield from scene.each("ada", {"a put during an alarm": kv.encode_put(b"k", b"")})

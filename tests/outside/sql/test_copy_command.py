@@ -59,6 +59,15 @@ def test_the_copy_of_the_store_follows_puts_and_deletions(store: ProcessCluster,
     assert found == [(long_key, bytes(100_000), revision, 2)]
 
 
+def test_copying_an_idle_cluster_again_orders_no_batch(store: ProcessCluster, tmp_path: Path):
+    reports = Reports(str(tmp_path / "copy.db"))
+    store.bft("kv", "put", "contract", "signed", "--cluster", store.directory)
+    copy_once(store, reports.address)
+    copied = reports.rows("SELECT seq FROM bft_copy")
+    copy_once(store, reports.address)
+    assert reports.rows("SELECT seq FROM bft_copy") == copied
+
+
 def test_a_second_copier_is_refused_and_the_first_stops_cleanly(
     store: ProcessCluster, reports: Reports, tmp_path: Path
 ):

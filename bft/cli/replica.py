@@ -73,14 +73,14 @@ def check_service(service: str) -> None:
     """
     require_linux()
     import bft.replica  # noqa: F401 (the service's libraries must not have broken those of the replica)
-    from bft.common.releases.importer import loaded
+    from bft.common.releases.inspection import inspect_release
     from bft.protocol.contract.loader import ServiceNotFound
 
     try:
-        with loaded(service):
-            click.echo(f"{service} can be imported")
+        inspect_release(service)
     except ServiceNotFound as error:
         raise ConfigurationError(str(error)) from error
+    click.echo(f"{service} can be imported")
 
 
 @replica.command(epilog=examples("bft replica repair mycluster/replica-0"))

@@ -1,23 +1,18 @@
 """The releases on a replica's machine: the installed one, those in its data directory and those on BFT_RELEASE_PATH."""
 
 import shutil
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final
-
-import structlog
 
 from bft.common.config import ReplicaConfig
 from bft.common.releases.importer import COPY_PREFIX, LoadedService
+from bft.common.releases.inspection import inspect_release
 from bft.common.releases.kept import KEPT_RELEASES, digests_in, find_by_digest, keep, kept_at
 from bft.common.releases.release import Release, find_release
 from bft.common.releases.search_path import RELEASE_PATH
 from bft.errors import ConfigurationError
-from bft.execution.own_release import encode_declarations
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import StateMachine
-from bft.protocol.values.declarations import declarations_of
-
-_log = structlog.get_logger()
 
 
 class LocalReleases:
@@ -32,14 +27,13 @@ class LocalReleases:
         self._options: Final = config.cluster.service_options
         self._data: Final = config.data
         try:
-            self.installed: Final = LoadedService(self._service, parent=config.data, options=self._options)
+            self.inspection: Final = inspect_release(self._service, parent=config.data, options=self._options)
+            self.installed: Final = self.inspection.load(config.data)
         except ServiceNotFound as error:
             raise ConfigurationError(f"cluster.toml: {error}") from error
         self.installed_code: Final = "" if self.installed.release is None else self.installed.release.digest
         self._loaded = self.installed
         self._kept: set[str] = set()
-        newest = self.installed.cls.version
-        self._declarations = {newest: encode_declarations(declarations_of(self.installed.cls, newest))}
 
     def close(self) -> None:
         self._unload()
@@ -54,7 +48,7 @@ class LocalReleases:
 
     def available(self) -> list[str]:
         """Return the digests of all releases that could be loaded, beginning with the installed one."""
-        if self.installed.release is None or self.installed.objections:
+        if self.installed.release is None or self.inspection.objections:
             return []
         return list(dict.fromkeys([self.installed_code, *digests_in(self._service, [self._data / KEPT_RELEASES])]))
 
@@ -84,15 +78,7 @@ class LocalReleases:
             self._loaded = self.installed
 
     def installed_declarations(self, version: int) -> bytes:
-        if version not in self._declarations:
-            # Annotations are resolved through `sys.modules`, where another release may be now.
-            try:
-                with closing(LoadedService(self._service, self.installed.release, parent=self._data)) as code:
-                    self._declarations[version] = encode_declarations(declarations_of(code.cls, version))
-            except (OSError, ServiceNotFound) as error:
-                _log.warning("could not import the installed release again; restart the replica", error=str(error))
-                self._declarations[version] = b""
-        return self._declarations[version]
+        return self.inspection.encoded_declarations(version)
 
     def remove_stale_copies(self) -> None:
         """Remove the private copies that killed processes have left behind."""

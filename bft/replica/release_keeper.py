@@ -12,7 +12,6 @@ from bft.errors import ServiceError
 from bft.execution.own_release import Inherited, OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Seq
-from bft.protocol.values.declarations import declarations_of
 from bft.replica.local_releases import LocalReleases
 from bft.replica.storage.release_note import Declared, ReleaseNote, refusal_for
 
@@ -28,7 +27,7 @@ class ReleaseKeeper:
 
     def __init__(self, releases: LocalReleases, state: ReplicatedState, data: Path) -> None:
         self._releases: Final = releases
-        self._code: Final = releases.installed
+        self._code: Final = releases.inspection
         self._state: Final = state
         self._data: Final = data
         self._note = self._written = ReleaseNote.read(data)
@@ -52,7 +51,7 @@ class ReleaseKeeper:
 
     def _check_declarations(self) -> None:
         declared = self._note.declared
-        conflicts = [] if declared is None else declared.conflicts_with(self._code.cls)
+        conflicts = [] if declared is None else declared.conflicts_with(self._code)
         if declared is None or not conflicts:
             return
         refusal = refusal_for(conflicts, declared.version)
@@ -90,7 +89,7 @@ class ReleaseKeeper:
         runs_installed = in_force.may_execute and in_force.running == in_force.own.code
         if seq == self._note.seq and runs_installed and not in_force.is_overridden:
             version = in_force.versions.service
-            declared = Declared(version, in_force.is_bound, declarations_of(self._code.cls, version))
+            declared = Declared(version, in_force.is_bound, self._code.declarations(version))
             self._note = replace(self._note, declared=declared)
         self._save()
         if self._logged == (in_force.running, in_force.obstacle):

@@ -84,7 +84,7 @@ class Source:
             del sys.modules[module]
         importlib.invalidate_caches()
         try:
-            self._code = LoadedService(self._name, release, editable=True)
+            self._code = LoadedService(self._name, release, in_place=True)
             resolve_types(self._code.cls)  # it keeps running if the next version cannot be loaded
             defects, warnings = check_release(release, self._code.cls)
             if reasons := self._code.objections or defects:

@@ -10,7 +10,6 @@ import tempfile
 import typing
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from pathlib import Path
@@ -113,16 +112,24 @@ def _require_no_zipped_library(release: Release) -> None:
         )
 
 
+def _objection_to(release: Release) -> str:
+    if b"__file__" in release.files.get(b"", b""):
+        return (
+            f"{release.name} cannot be a release because it uses `__file__`, but files next to a single module "
+            "are not part of its release; make the service a package and move its files into it"
+        )
+    return release.objection
+
+
 class LoadedService:
     """The class of a service, imported from its release.
 
     Until `close` is called, importing the service's package returns the modules of this release, and the files
     that arrived next to it are off the import path (`bft.common.releases.search_path`).
 
-    The private copy is created in `parent`, which defaults to TMPDIR.  For code that has `objections`, `__file__`
-    points to the installed files instead.  If you pass `options`, an instance is created as well, to detect objections
-    to the constructor.  `as_cached` executes the code as Python would if it had a `.pyc` file.  `editable` imports it
-    only in place, so that its top level runs once and every traceback names the files that the author edits.
+    The private copy is created in `parent`, which defaults to TMPDIR.  With `in_place`, and for code that cannot be a
+    release, `__file__` points to the installed files instead; `inspect_release` finds out whether a service needs that.
+    `as_cached` executes the code as Python would if it had a `.pyc` file.
 
     Raises ServiceNotFound if the service cannot be loaded.
     """
@@ -133,57 +140,28 @@ class LoadedService:
         release: Release | None = None,
         *,
         parent: Path | None = None,
-        options: Mapping[str, object] | None = None,
         as_cached: bool = False,
-        editable: bool = False,
+        in_place: bool = False,
     ) -> None:
         self.service: Final = service
         self.release: Final = None if service == KEY_VALUE else release or find_release(service)
-        self._new_finder: Final = partial(_Finder, parent=parent, as_cached=as_cached)
         self._finder: _Finder | None = None
         self._displaced: dict[str, ModuleType] = {}
-        self._objection = "" if self.release is None else self.release.objection
+        self._objection = "" if self.release is None else _objection_to(self.release)
         self._isolation: Isolation | None = None
         if self.release is not None:
             _require_no_zipped_library(self.release)
             self._isolation = Isolation(self.release.name)
         try:
-            if self.release is None or self._objection:
-                self.cls = service_class(service)
-                return
-            if not editable:
-                self._import_from_copy(self.release, options)
-            if self._objection or editable:
-                self._import(self.release, in_place=True)
+            if self.release is not None and not self.release.objection:
+                in_place = in_place or bool(self._objection)
+                self._finder = _Finder(self.release, parent, as_cached=as_cached, in_place=in_place)
+                self._displaced = _take_modules(self.release.name)
+                sys.meta_path.insert(0, self._finder)
+            self.cls: Final = service_class(service)
         except BaseException:
             self.close()
             raise
-
-    def _import(self, release: Release, *, in_place: bool) -> None:
-        self._unload()
-        self._displaced = _take_modules(release.name)
-        self._finder = self._new_finder(release, in_place=in_place)
-        sys.meta_path.insert(0, self._finder)
-        self.cls = service_class(self.service)
-
-    def _import_from_copy(self, release: Release, options: Mapping[str, object] | None) -> None:
-        """Import the service from a private copy, and record an objection if it needs a file outside the copy."""
-        try:
-            self._import(release, in_place=False)
-            if options is not None:
-                self.create(options)
-        except ServiceNotFound as error:
-            if not isinstance(error.__cause__, FileNotFoundError) or release.folder is None:
-                raise
-            self._objection = (
-                f"{release.name} cannot be a release because it reads {Path(str(error.__cause__.filename)).name}, "
-                "which is hidden or outside its package; make the service a package and move the file into it"
-            )
-        if not self._objection and b"__file__" in release.files.get(b"", b""):
-            self._objection = (
-                f"{release.name} cannot be a release because it uses `__file__`, but files next to a single module "
-                "are not part of its release; make the service a package and move its files into it"
-            )
 
     @property
     def copy(self) -> Path | None:
@@ -220,11 +198,9 @@ class LoadedService:
 
 
 @contextmanager
-def loaded(
-    service: str, release: Release | None = None, *, options: Mapping[str, object] | None = None
-) -> Iterator[LoadedService]:
+def loaded(service: str, release: Release | None = None) -> Iterator[LoadedService]:
     """Load a service for the duration of a `with` block, and close it afterwards."""
-    code = LoadedService(service, release, options=options)
+    code = LoadedService(service, release)
     try:
         yield code
     finally:

@@ -3,13 +3,11 @@
 from contextlib import suppress
 from typing import Final
 
-from bft.common.releases.importer import loaded
+from bft.common.releases.inspection import inspect_release
 from bft.execution.governance.policy import Rule
 from bft.ops.progress import Report
 from bft.protocol.contract.grants import ALL_TABLES
-from bft.protocol.contract.loader import ServiceNotFound
-from bft.protocol.contract.state_machine import StateMachine
-from bft.protocol.values.declarations import declarations_of
+from bft.protocol.contract.loader import ServiceNotFound, parts_of
 
 # Tables can be granted only under access control, so the other rules keep the rights that clients have without it.
 _RULES: Final[list[Rule]] = [
@@ -26,14 +24,15 @@ _RULES: Final[list[Rule]] = [
 
 def owner_rules(service: str, report: Report) -> list[Rule]:
     """Return the rules for an installed service with tables, unless they would lock out its subscribers."""
-    with suppress(ServiceNotFound), loaded(service) as code:  # the founding reports a service that cannot be loaded
-        declared = declarations_of(code.cls, code.cls.version)
+    with suppress(ServiceNotFound):  # the founding reports a service that cannot be loaded
+        code = inspect_release(service)
+        declared = code.declarations(code.version)
         if not declared["tables"]:
             return []
-        if not declared["topics"] or code.cls.may_subscribe is not StateMachine.may_subscribe:
+        if not declared["topics"] or code.defines_may_subscribe:
             return list(_RULES)
         report(
             "note: nobody may read the tables, because that requires access control, under which nobody could "
-            f"subscribe; define `may_subscribe` in {code.cls.__name__} before you create the cluster"
+            f"subscribe; define `may_subscribe` in {parts_of(service)[1]} before you create the cluster"
         )
     return []

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from bft.common.config import ClusterConfig
 from bft.common.config.settings import PROTOCOL, Option, value_of
-from bft.common.releases.importer import LoadedService, loaded
+from bft.common.releases.inspection import inspect_release
 from bft.errors import ConfigurationError
 from bft.execution.governance.settings import decode_settings
 from bft.protocol.contract.loader import ServiceNotFound
@@ -33,10 +33,10 @@ def settings_in_force(cluster: ClusterConfig, changed: Mapping[str, int]) -> lis
 
     Options that have their default values are included only if the service is installed on this machine.
     """
-    hooks = StoreHooks()
-    with suppress(ServiceNotFound), loaded(cluster.service) as code:
-        service = code.create(cluster.service_options)
-        hooks = service if isinstance(service, StoreHooks) else hooks
+    store = None
+    with suppress(ServiceNotFound):
+        store = inspect_release(cluster.service, options=cluster.service_options).store
+    hooks = store or StoreHooks()
     parameters = {key: changed.get(key, value_of(cluster.parameters, key)) for key in PROTOCOL}
     limits = {key: value for key, value in changed.items() if key not in TIMEOUTS}
     options = {**hooks.first_limits, **cluster.service_options, **limits}
@@ -48,20 +48,18 @@ def settings_in_force(cluster: ClusterConfig, changed: Mapping[str, int]) -> lis
 
 def check_service_options(service: str, options: Mapping[str, Option]) -> None:
     """Raise ConfigurationError if the service is installed on this machine and would not start with the options."""
-    with suppress(ServiceNotFound), loaded(service) as code:
-        _check_options(code, options)
-
-
-def _check_options(code: LoadedService, options: Mapping[str, Option]) -> None:
-    limit_bounds = code.cls.limit_bounds if issubclass(code.cls, StoreHooks) else {}
-    for key, bounds in limit_bounds.items():
+    try:
+        hooks = inspect_release(service).store or StoreHooks()
+    except ServiceNotFound:
+        return
+    for key, bounds in hooks.limit_bounds.items():
         if key not in options:
             continue
         value = options[key]
         if type(value) is not int or not bounds.admits(value):
             raise ConfigurationError(f'--service-option: "{key}" must be {bounds}, got {value!r}')
     try:
-        code.create(options)
+        inspect_release(service, options=options)
     except ServiceNotFound as error:
         raise ConfigurationError(f"{error}; check --service-option") from error
 

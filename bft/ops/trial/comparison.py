@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from bft.common.escaping import plain
-from bft.common.releases.importer import LoadedService
+from bft.common.releases.inspection import inspect_release
 from bft.common.releases.release import Release
 from bft.errors import ServiceError
 from bft.execution.governance.policy import Policy
@@ -92,7 +92,7 @@ class Comparison:
         config = self._copy.config
         self._running = name
         self._step("starting")
-        with closing(LoadedService(config.service, release)) as code:
+        with closing(inspect_release(config.service, release).load()) as code:
             yield code.create(config.service_options)
 
     def _step(self, doing: str) -> None:

@@ -40,6 +40,10 @@ class TypedHooks:
         """Return what the service declares for one of its versions, by kind and then by name."""
         return {kind: {} for kind in ("operations", "tables", "topics", "timers", "indexes", "migrations")}
 
+    def changing_versions(self) -> set[int]:
+        """Return version 1, and each version whose declarations may differ from those of the version before it."""
+        return {1}
+
     def description(self, version: int) -> bytes:
         """Describe a version's operations and topics in JSON, with their docstrings."""
         return b"null"

@@ -13,10 +13,10 @@ import msgspec.json
 from msgspec import Struct
 from msgspec.structs import replace
 
+from bft.common.releases.inspection import Inspection
 from bft.execution.own_release import Inherited
-from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import Seq
-from bft.protocol.values.declarations import Declarations, conflicts_between, declarations_of
+from bft.protocol.values.declarations import Declarations, conflicts_between
 from bft_crypto import files
 
 FILE_NAME: Final = "release.json"
@@ -29,14 +29,14 @@ class Declared(Struct, frozen=True):
     is_binding: bool  # the cluster binds its release
     declarations: Declarations
 
-    def conflicts_with(self, service: type[StateMachine]) -> list[str]:
+    def conflicts_with(self, service: Inspection) -> list[str]:
         """Return the conflicts between these declarations and those of `service` (see `conflicts_between`).
 
         Code that does not know this version cannot execute under it, and so has no conflicts.
         """
         if service.version < self.version:
             return []
-        return conflicts_between(self.declarations, declarations_of(service, self.version), self.version)
+        return conflicts_between(self.declarations, service.declarations(self.version), self.version)
 
 
 class ReleaseNote(Struct, frozen=True):

@@ -6,10 +6,10 @@ import pytest
 
 from bft.common.releases.check import Findings, check_release
 from bft.common.releases.importer import loaded
+from bft.common.releases.inspection import inspect_release
 from bft.common.releases.release import Release
 from bft.errors import ExitCode, ServiceError
 from bft.ops.releases import check_before_proposing
-from bft.ops.status.releases import Approved
 from bft.testing import ServiceHarness, check_declarations
 from tests.unit.ops.journaled import bft
 
@@ -133,8 +133,8 @@ def test_a_defect_stops_a_proposal_unless_the_release_is_already_approved():
     release = kiosk("Positive")
     said: list[str] = []
     with pytest.raises(ServiceError, match="`Gt`"):
-        check_before_proposing(SERVICE, release, Approved("other", (), is_published=True), said.append)
-    check_before_proposing(SERVICE, release, Approved(release.digest, (), is_published=True), said.append)
+        check_before_proposing(inspect_release(SERVICE, release, check=True), said.append, is_approved=False)
+    check_before_proposing(inspect_release(SERVICE, release, check=True), said.append, is_approved=True)
     assert "`Gt`" in said[0]
 
 

@@ -3,6 +3,7 @@
 import py_compile
 import sys
 import zipfile
+from contextlib import closing
 from hashlib import sha256
 from importlib.util import cache_from_source
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.releases.importer import LoadedService, loaded
+from bft.common.releases.inspection import inspect_release
 from bft.common.releases.release import Release, find_release
 from bft.common.releases.runtime import runtime_of
 from bft.execution.governance.releases import encode_files
@@ -136,8 +138,9 @@ def test_file_changes_after_loading_do_not_affect_the_service(installed):
 def test_an_invalid_release_is_flagged_but_still_loads(installed, added, told):
     write(installed, added)
     try:
-        with loaded(SERVICE) as code:
-            assert told in code.objections[0]
+        inspection = inspect_release(SERVICE)
+        with closing(inspection.load()) as code:
+            assert told in inspection.objections[0]
             assert code.release is not None
             assert len(code.release.digest or code.release.source_digest) == 40
     finally:

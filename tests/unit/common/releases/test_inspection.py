@@ -1,0 +1,61 @@
+"""A release is inspected without being imported into this process."""
+
+import os
+from contextlib import closing
+
+import pytest
+
+from bft.common.releases.inspection import inspect_release
+from bft.common.releases.release import Release
+from bft.execution.own_release import encode_declarations
+from bft.protocol.contract.loader import ServiceNotFound
+from bft.protocol.values.declarations import declarations_of
+
+SERVICE = "stall:Stall"
+STALL = """
+import enum, os, sys
+from typing import Annotated
+from bft.service import Context, Service, Table, Topic, operation, since
+
+class Version(enum.IntEnum):
+    NEWEST = 20270101
+
+class Stall(Service):
+    version = Version.NEWEST
+    stock = Table[str, int](retired=9)
+    sales = Topic[int](retired=11)
+    by_count = stock.index(lambda count: count, since=4, retired=8)
+
+    @operation
+    def buy(self, ctx: Context, note: Annotated[str, since(2)] = "") -> None: ...
+
+    @operation(since=5, retired=7)
+    def haggle(self, ctx: Context) -> None: ...
+"""
+
+
+def stall(last_line: str = "") -> Release:
+    return Release.of_files("stall", {b"": (STALL + last_line).encode()})
+
+
+def test_the_effects_of_an_import_stay_in_the_child():
+    assert inspect_release(SERVICE, stall("os.environ['STALL'] = 'open'")).version == 20270101
+    assert "STALL" not in os.environ
+
+
+def test_an_inspection_has_the_declarations_of_every_version():
+    inspection = inspect_release(SERVICE, stall())
+    with closing(inspection.load()) as code:
+        for version in (*range(1, 13), inspection.version):
+            assert inspection.encoded_declarations(version) == encode_declarations(declarations_of(code.cls, version))
+
+
+def test_the_release_check_runs_only_on_request():
+    release = stall("import time; time.localtime()")
+    assert not inspect_release(SERVICE, release).findings.warnings
+    assert inspect_release(SERVICE, release, check=True).findings.warnings
+
+
+def test_a_release_that_exits_on_import_cannot_be_loaded():
+    with pytest.raises(ServiceNotFound, match=r"called exit\(0\)"):
+        inspect_release(SERVICE, stall("sys.exit(0)"))

@@ -10,7 +10,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
@@ -22,6 +22,10 @@ _PR_SET_PDEATHSIG: Final = 1  # prctl(2)
 
 class ChildFailed(ServiceError):
     """Raised when a child process ends without an answer, or with an error that cannot be passed to its parent."""
+
+    def __init__(self, reason: str, remedy: str) -> None:
+        super().__init__(f"{reason}; {remedy}")
+        self.reason: Final = reason
 
 
 class ChildTraceback(Exception):
@@ -45,64 +49,101 @@ class _Unpickler(pickle.Unpickler):
 
 
 def in_child(work: Callable[[], T]) -> T:
-    """Return or raise what `work` does in a fork of this process.  Raises ChildFailed if the child ends before that.
+    """Return or raise what `work` does in a `Child`.  Raises ChildFailed if the child ends before that."""
+    with closing(Child(lambda _parent: work())) as child:
+        return cast("T", child.receive())
 
-    The result must be picklable.  The child has only the calling thread, so `work` must not use this process's event
-    loop, or anything that another thread serves or locks.  The child never outlives the call.
+
+class Child:
+    """A fork of this process that runs `work`, and can exchange picklable messages with it until `close` is called.
+
+    The child has only the calling thread, so `work` must not use this process's event loop, or anything that another
+    thread serves or locks.  The result of `work` is the child's last message.
     """
-    forking = multiprocessing.get_context("fork")
-    receiving, sending = forking.Pipe(duplex=False)
-    child = forking.Process(target=_answer, args=(work, sending, os.getpid()))
-    with receiving:
-        with sending:
-            child.start()
+
+    def __init__(self, work: Callable[["Parent"], object]) -> None:
+        forking = multiprocessing.get_context("fork")
+        self._connection, other_end = forking.Pipe()
+        parent = Parent(other_end, os.getpid())
+        self._process: Final = forking.Process(target=_answer, args=(work, parent, self._connection))
+        with other_end:
+            self._process.start()
+
+    def send(self, message: object) -> None:
+        with suppress(ConnectionError):  # the child has ended, and `receive` says why
+            self._connection.send_bytes(pickle.dumps(message))
+
+    def receive(self, timeout_s: float | None = None) -> Any:
+        """Return the next message, or raise what `work` has raised.  Raises ChildFailed if the child ends or hangs."""
+        if timeout_s is not None and not self._connection.poll(timeout_s):
+            raise ChildFailed(f"the service's code hung for {timeout_s:g} s", "correct the code")
         try:
-            pickled = receiving.recv_bytes()
+            pickled = self._connection.recv_bytes()
         except (EOFError, OSError):
-            child.join()
-            raise ChildFailed(_ending(child.exitcode or 0)) from None
-        finally:
-            child.kill()
-            child.join()
-            child.close()
-    answer = _Unpickler(io.BytesIO(pickled)).load()
-    if isinstance(answer, _Failure):
-        raise _error_of(answer) from ChildTraceback(answer.traceback)
-    return cast("T", answer)
+            self._process.join()
+            raise _ending(self._process.exitcode or 0) from None
+        message = _Unpickler(io.BytesIO(pickled)).load()
+        if isinstance(message, _Failure):
+            raise _error_of(message) from ChildTraceback(message.traceback)
+        return message
+
+    def close(self) -> None:
+        """Kill the child, whatever it is doing, and wait until it has ended."""
+        if not self._connection.closed:
+            self._process.kill()
+            self._process.join()
+            self._connection.close()
+            self._process.close()
 
 
-def _ending(exit_code: int) -> str:
+def _ending(exit_code: int) -> ChildFailed:
     if exit_code < 0:
-        return (
-            f"the process that ran the service's code was killed by signal {-exit_code}; check that there is enough "
-            "memory, and that the service's libraries work on this machine"
+        return ChildFailed(
+            f"the process that ran the service's code was killed by signal {-exit_code}",
+            "check that there is enough memory, and that the service's libraries work on this machine",
         )
-    return f"the service's code ended its process with exit code {exit_code}; remove the call that exits"
+    return ChildFailed(f"the service's code ended its process with exit code {exit_code}", "remove the call that exits")
 
 
 def _error_of(failure: _Failure) -> BaseException:
     try:
         return cast("BaseException", _Unpickler(io.BytesIO(failure.pickled)).load())
     except Exception:  # noqa: BLE001 (unpickling calls the error's constructor)
-        return ChildFailed(f"the process that ran the service's code failed with {failure.summary}")
+        return ChildFailed(f"the process that ran the service's code failed with {failure.summary}", "correct the code")
 
 
 # --- in the child
 
 
-def _answer(work: Callable[[], object], sending: Connection, parent: int) -> None:
-    _separate_from(parent)
+class Parent(NamedTuple):
+    """The process that has created a `Child`, as that child sees it."""
+
+    connection: Connection
+    pid: int
+
+    def send(self, message: object) -> None:
+        for stream in (sys.stdout, sys.stderr):  # the parent may kill this process after any message
+            with suppress(AttributeError, OSError, ValueError):  # it is missing or closed
+                stream.flush()
+        try:
+            self.connection.send_bytes(pickle.dumps(message))
+        except ConnectionError:  # the parent has died
+            os._exit(1)
+
+    def receive(self) -> Any:
+        return self.connection.recv()
+
+
+def _answer(work: Callable[[Parent], object], parent: Parent, parents_end: Connection) -> None:
+    _separate_from(parent.pid)
+    parents_end.close()  # otherwise the connection would outlast the parent
     try:
-        answer = pickle.dumps(work())
+        parent.send(work(parent))
     except SystemExit as error:
-        exited = ChildFailed(f"the service's code called exit({error.code!r}); remove that call")
-        answer = pickle.dumps(_failure_of(exited))
+        exited = ChildFailed(f"the service's code called exit({error.code!r})", "remove that call")
+        parent.send(_failure_of(exited))
     except BaseException as error:  # noqa: BLE001 (the parent raises it)
-        answer = pickle.dumps(_failure_of(error))
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(AttributeError, OSError, ValueError):  # it is missing or closed
-            stream.flush()
-    sending.send_bytes(answer)
+        parent.send(_failure_of(error))
     os._exit(0)  # the exit handlers belong to the parent
 
 

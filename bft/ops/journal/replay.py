@@ -12,8 +12,7 @@ from datetime import datetime
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
-from traceback import extract_tb
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar, cast
 
 from bft.common.codec import MessageType, encode_body
 from bft.common.config import ClusterConfig
@@ -35,7 +34,7 @@ from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import describe, event_line, operation_lines
 from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.release_choice import Code, EarlyStart, ReleaseChoice, ReleasePeriod
-from bft.ops.journal.releases import ReleaseHistory, history_of
+from bft.ops.journal.releases import ReleaseHistory, StatedReleases, history_of
 from bft.ops.journal.restored_state import first_difference
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import ignore
@@ -227,10 +226,10 @@ class Replay:
                 "archive"
             )
         self.advance(seq, last)
-        own = self.run.state.checkpoints.snapshot_at(seq)
-        if own is None:
+        if self.run.reached.root is None:
             raise VerificationFailed(f"{backup} contains a state after batch {seq}, where no checkpoint is taken")
-        if own.root != found.root:
+        if self.run.reached.root != found.root:
+            own = cast("Snapshot", self.run.finish())
             with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
                 raise self.differs_from(f"the state in {backup}", first_difference(own, found.load(blocks)))
         self._compared = seq
@@ -241,7 +240,7 @@ class Replay:
         details = [f"the first difference is under the key {key[:_KEY_SHOWN]!r} of the state's tree"] if key else []
         if self._compared > run.first:
             details.append(f"the states were equal at checkpoint {self._compared}")
-        details += _about_code(run, run.state.in_force.approved_codes)
+        details += _about_code(run, run.reached.stated)
         text = f"{what} does not follow from the journal up to batch {run.seq}"
         first = min(self._compared + 1, run.seq)
         return JournalDiffers(text, first, details, run.choice.possible_early_starts(first))
@@ -254,8 +253,8 @@ class Replay:
             time_ns=self._time_ns,
             requests=self._requests,
             compared=self._compared,
-            runtime=runtime_of(None if run.code is None else run.code.release),
-            in_force=run.state.in_force.versions,
+            runtime=runtime_of(run.release),
+            in_force=run.reached.stated.versions,
             known=run.known_versions,
             periods=tuple(run.choice.periods),
             fingerprint=self._archive.epochs.configs[0].fingerprint,
@@ -334,20 +333,19 @@ def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
         raise JournalDiffers(text, entry.seq, [])
     if forged := list(_forgeries(recorded.batch, config, recorded)):
         raise JournalDiffers(f"the replicas executed a forgery in {where}", entry.seq, forged)
-    approved = run.state.in_force.approved_codes
-    about_code = partial(_about_code, run, approved)
+    about_code = partial(_about_code, run, run.reached.stated)
     leaf = run.execute(recorded.batch)
     if leaf != entry.encode():
         recomputed = run.last_batch()
         if entry.state != recomputed.entry.state and recomputed.entry.state and entry.seq > run.first + 1:
             roots = entry.state, recomputed.entry.state
             raise _state_differs(run, entry.seq - 1, roots, about_code())
-        details = [*_first_difference(recorded, recomputed, config), *_about_bug(run.bug), *about_code()]
+        details = [*_first_difference(recorded, recomputed, config), *_about_bug(run), *about_code()]
         early_starts = run.choice.possible_early_starts(entry.seq)
         raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details, early_starts)
     if run.misses_certified_state:
         certified = run.epochs.config_at(run.seq + 1).parameters.begins.root
-        raise _state_differs(run, run.seq, (certified, run.state.checkpoints.root_at(run.seq) or b""), about_code())
+        raise _state_differs(run, run.seq, (certified, run.reached.root or b""), about_code())
 
 
 def load_signed(stored: StoredBatch) -> Batch:
@@ -448,25 +446,23 @@ def _fate(outcome: Outcome | bytes | None) -> str:
     return f"not executed: {outcome.status.name.lower().replace('_', ' ')}"
 
 
-def _about_bug(bug: BaseException | None) -> list[str]:
+def _about_bug(run: Reexecution) -> list[str]:
     """Describe the exception that the service raised, because the result only says that the service failed."""
-    if bug is None:
-        return []
-    where = "".join([f", in line {each.lineno} of {each.filename}" for each in extract_tb(bug.__traceback__)[-1:]])
-    return [plain(f"in this batch the service raised {bug!r}{where}")]
+    bug = run.describe_bug()
+    return [plain(f"in this batch the service raised {bug}")] if bug else []
 
 
-def _about_code(run: Reexecution, approved: tuple[str, ...]) -> list[str]:
-    """List the possible causes of a difference.  `approved` contains the release in force and its successors.
+def _about_code(run: Reexecution, stated: StatedReleases) -> list[str]:
+    """List the possible causes of a difference in a batch that was executed under `stated`.
 
     Only the built-in service is known to give the same results on every machine, so only then are faulty replicas the
     sole explanation.
     """
-    runtime = runtime_of(None if run.code is None else run.code.release)
+    runtime = runtime_of(run.release)
     if runtime is None:
         return ["the replay ran the built-in service, so more than f replicas were faulty"]
-    in_force, *successors = approved
-    ran = f"the replay ran {run.service}, the code {runtime.code} on {runtime.python}"
+    in_force = stated.in_force
+    ran = f"the replay ran {run.choice.service}, the code {runtime.code} on {runtime.python}"
     causes = []
     if not in_force:
         ran += "; the members had not approved any release"
@@ -479,8 +475,8 @@ def _about_code(run: Reexecution, approved: tuple[str, ...]) -> list[str]:
             "the replay ran different code: extract the approved releases with `bft journal releases` and pass "
             "--releases"
         )
-    if not run.state.in_force.rules.switches_code:
-        missing = [code for code in successors if run.choice.find(code) is None]
+    if not run.reached.stated.rules.switches_code:
+        missing = [code for code in stated.pending if run.choice.find(code) is None]
         causes += [f"the replicas already ran the approved successor {code}: add it to --releases" for code in missing]
     causes += [
         "this machine has a different Python, or different versions of the service's libraries, than the replicas had",

@@ -248,11 +248,12 @@ def open_backups(
     code: Code = Code(),  # noqa: B008 (immutable)
     progress: Callable[[int, int], None] = ignore,
     on_batch: Callable[[Reexecution], None] = ignore,
+    timeout_s: float | None = None,
 ) -> Iterator[BackedUpState]:
     """Verify backups of one cluster, and execute their batches and those of `archive` up to `until`.
 
     The state is kept in temporary files in the nearest existing directory above `near`, by default in TMPDIR.
-    `code` says where the service's releases are.  `on_batch` is called after each batch.
+    `code` says where the service's releases are.  `on_batch` is called after each batch, which may take `timeout_s`.
     `progress` is called with the number of batches executed so far and the total.  Raises BftError.
     """
     backups = []
@@ -279,6 +280,7 @@ def open_backups(
                 trust_prepared=trust_prepared,
                 progress=progress,
                 on_batch=on_batch,
+                timeout_s=timeout_s,
             )
 
         yield trying_early_starts(attempt, code)

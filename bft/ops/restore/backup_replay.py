@@ -33,7 +33,6 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import JournalBatch
 from bft.common.releases.release import Release
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.execution.state.blocks import Blocks
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
@@ -45,6 +44,7 @@ from bft.ops.journal.restored_state import OldState
 from bft.ops.progress import ignore
 from bft.protocol.messages import Batch, ReplicaId, Seq
 from bft.replica.storage.backup import Backup, StoredBatch
+from bft.replica.storage.block_file import ScratchBlocks
 
 _TOO_MANY: Final = "more than f replicas have lied, or their keys were stolen; omit the backup that you distrust"
 
@@ -65,6 +65,7 @@ class BackedUpState:
     left_out: int  #: the number of batches that were skipped because they follow a gap or `until`
     choice: ReleaseChoice  #: finds releases; its `periods` say which code executed the batches
     base: Snapshot | None  #: the state at `checkpoint`, or None if it is empty
+    blocks: ScratchBlocks  #: the blocks of both states
     #: True if the last batch is only prepared, and later ones were skipped because a later view may have replaced it.
     ends_in_doubt: bool = False
     backups: Sequence[Backup] = ()
@@ -94,7 +95,7 @@ class BackedUpState:
 def replay(
     backups: Sequence[Backup],
     epochs: Epochs,
-    blocks: Blocks,
+    blocks: ScratchBlocks,
     code: Code,
     *,
     until: Seq | None = None,
@@ -102,6 +103,7 @@ def replay(
     trust_prepared: bool = False,
     progress: Callable[[int, int], None] = ignore,
     on_batch: Callable[[Reexecution], None] = ignore,
+    timeout_s: float | None = None,
 ) -> BackedUpState:
     """Merge verified backups and an archive into a state in `blocks`, stopping after batch `until`.
 
@@ -133,7 +135,7 @@ def replay(
     history = _history(range(checkpoint + 1, last + 1), initial, epochs, archive, chosen)
     choice = ReleaseChoice(epochs.current, code, history)
     if last > checkpoint:
-        with closing(Reexecution(epochs, blocks, snapshot, checkpoint, choice)) as run:
+        with closing(Reexecution(epochs, blocks, snapshot, checkpoint, choice, timeout_s=timeout_s)) as run:
             for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
                 if not _execute(run, batch):
                     break
@@ -141,9 +143,9 @@ def replay(
                     _require_archived_root(run, archive, batch)
                 on_batch(run)
                 progress(run.seq - checkpoint, last - checkpoint)
-        snapshot = run.finish()
+            snapshot = run.finish()
         seq = run.seq
-        is_over = run.is_at_end_of_epoch
+        is_over = run.reached.is_at_end_of_epoch
     if snapshot is None:
         raise VerificationFailed(
             "none of the backups contains a state or the cluster's first batch; add another replica's backup"
@@ -169,6 +171,7 @@ def replay(
         left_out=0 if is_over and not kept else later,
         choice=choice,
         base=initial,
+        blocks=blocks,
         ends_in_doubt=seq == doubted,
         backups=backups,
         archive=archive,

@@ -2,23 +2,28 @@
 
 Results may differ freely.  Only new exceptions count, so a client cannot block upgrades with calls or rows that fail
 under both releases.
+
+Each release runs in a child process, which announces its steps so that a hang or an exit can be attributed to one.
 """
 
+import os
 import sys
 import time
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import closing
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple, TypeVar, cast
 
 from bft.common.escaping import plain
+from bft.common.releases.child import Child, ChildFailed, Parent
 from bft.common.releases.inspection import inspect_release
 from bft.common.releases.release import Release
 from bft.errors import ServiceError
 from bft.execution.governance.policy import Policy
 from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.service_calls import Layout, layout_of, require_layout
 from bft.execution.state.snapshot import Snapshot
 from bft.execution.state.system_records import SystemRecord
 from bft.execution.state.tree_keys import application_key
@@ -26,8 +31,8 @@ from bft.ops.progress import Report
 from bft.ops.restore.backup_replay import BackedUpState
 from bft.ops.trial.migration import REPORT_EVERY_S, cause_of, migrate
 from bft.ops.trial.recent_calls import Call, RecentCalls, is_failure
+from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.results import decode_result
-from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.rules.versions import NEWEST
 from bft.service.stored_values import checks_of
 
@@ -35,51 +40,46 @@ _SHOWN_MAX: Final = 5
 _SHOWN_KEY_BYTES: Final = 120
 _VALUES_PER_STEP: Final = 64
 
+T = TypeVar("T")
 _Subject = Call | bytes | str  # a call, a store key, or the name of a timer
 _Failures = dict[_Subject, str]  # with the exception
 
 
-class Comparison:
-    """Runs both releases on a copy of the state.  `on_step` is told what is about to run, at short intervals."""
+class _Step(NamedTuple):
+    doing: str  # "" while no code of the service runs, which has no time limit
 
-    def __init__(
-        self, copy: BackedUpState, recent: RecentCalls, *, report: Report, on_step: Callable[[str], None]
-    ) -> None:
+
+class _Line(NamedTuple):
+    text: str
+
+
+class Comparison:
+    """Runs both releases on a copy of the state.  A step that takes longer than `step_s` counts as a hang."""
+
+    def __init__(self, copy: BackedUpState, recent: RecentCalls, *, report: Report, step_s: float) -> None:
         self._copy: Final = copy
-        self._stated: Final = copy.stated
-        self._calls: Final = recent.sample()
-        self._has_whole_history: Final = recent.batches == copy.seq and copy.epochs.configs[0].genesis_root is None
+        self._recent: Final = recent
         self._report: Final = report
-        self._on_step: Final = on_step
-        self._running = ""
+        self._step_s: Final = step_s
 
     def require_no_new_failure(self, successor: Release, versions: Versions) -> None:
-        """Report the findings.  Raises ServiceError if there are any, and ServiceNotFound if code does not load."""
+        """Report the findings, and raise ServiceError if there are any.  The copy cannot be read afterwards."""
         copy = self._copy
-        current = copy.choice.release_for(copy.seq + 1, self._stated, copy.config)
-        with self._loaded(current, "the release in force") as service:
-            old = self._state(service, copy.snapshot, self._stated.versions)
-            known = self._repeat_history(service, self._stated.versions) | self._repeat(old, self._calls)
-
-        with self._loaded(successor, "the new release") as service:
-            try:
-                old.in_force.use_service(service)
-            except ValueError as error:
-                raise ServiceError(f"{error}; correct the code") from error
-            values = self._check_values(service, versions)
-            calls = self._repeat_history(service, versions)
-            state = self._state(service, copy.snapshot, self._stated.versions)
-            self._migrate(state, versions)
-            calls |= self._repeat(state, self._calls)
-
+        stated = copy.stated
+        current = copy.choice.release_for(copy.seq + 1, stated, copy.config)
+        copy.blocks.hand_over()
+        known, layout = self._run(current, "the release in force", _Checks.of_current)
+        values, calls = self._run(successor, "the new release", lambda checks: checks.of_successor(versions, layout))
         if values:
-            with self._loaded(current, "the release in force") as service:
-                known |= self._check_values(service, self._stated.versions, among=values)
+            known |= self._run(
+                current, "the release in force", lambda checks: checks.of_values(stated.versions, values)
+            )
         new = {subject: cause for subject, cause in (values | calls).items() if subject not in known}
         if new:
             self._report_failures(new)
             raise ServiceError("the new release fails on data or calls that work now; correct the code")
-        self._report(f"the trial found no new failure in the stored data or in {len(self._calls):,} recent calls")
+        repeated = len(self._recent.sample())
+        self._report(f"the trial found no new failure in the stored data or in {repeated:,} recent calls")
 
     def _report_failures(self, failures: Mapping[_Subject, str]) -> None:
         for subject, cause in islice(failures.items(), _SHOWN_MAX):
@@ -87,21 +87,78 @@ class Comparison:
         if len(failures) > _SHOWN_MAX:
             self._report(f"and {len(failures) - _SHOWN_MAX:,} more")
 
-    @contextmanager
-    def _loaded(self, release: Release | None, name: str) -> Iterator[StateMachine]:
-        config = self._copy.config
-        self._running = name
-        self._step("starting")
-        with closing(inspect_release(config.service, release).load()) as code:
-            yield code.create(config.service_options)
+    def _run(self, release: Release | None, name: str, check: Callable[["_Checks"], T]) -> T:
+        """Return the result of `check`, which runs in a new child process that has imported `release`."""
+
+        def work(parent: Parent) -> T:
+            os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # the service may print
+            return check(_Checks(release, name, self._copy, self._recent, parent))
+
+        doing = "starting"
+        try:
+            with closing(Child(work)) as child:
+                while True:
+                    match child.receive(self._step_s if doing else None):
+                        case _Step() as step:
+                            doing = step.doing
+                        case _Line(text):
+                            self._report(text)
+                        case result:
+                            return cast("T", result)
+        except ChildFailed as error:
+            if not doing:
+                raise
+            raise ServiceError(f"{error.reason} while {name} was {doing}; correct the code") from error
+
+
+class _Checks:
+    """Imports one release and finds its failures.  This runs in a child process."""
+
+    def __init__(
+        self, release: Release | None, name: str, copy: BackedUpState, recent: RecentCalls, parent: Parent
+    ) -> None:
+        scratch = copy.blocks.path
+        try:
+            code = inspect_release(copy.config.service, release, parent=scratch).load(scratch)
+            self._service: Final = code.create(copy.config.service_options)
+        except ServiceNotFound as error:
+            raise ServiceError(f"{error}; correct that") from error
+        copy.blocks.take_over()  # no later process needs this one's writes, so it never hands them over
+        self._name: Final = name
+        self._copy: Final = copy
+        self._in_force: Final = copy.stated.versions
+        self._calls: Final = recent.sample()
+        self._has_whole_history: Final = recent.batches == copy.seq and copy.epochs.configs[0].genesis_root is None
+        self._parent: Final = parent
+
+    def of_current(self) -> tuple[_Failures, Layout]:
+        """Return the calls that fail under the release in force, and its layout."""
+        calls = self._repeat_history(self._in_force)
+        calls |= self._repeat(self._state(self._copy.snapshot, self._in_force), self._calls)
+        return calls, layout_of(self._service)
+
+    def of_successor(self, versions: Versions, layout: Layout) -> tuple[_Failures, _Failures]:
+        """Return the stored values and the calls that fail.  Raises ServiceError if the state cannot be migrated."""
+        try:
+            require_layout(self._service, layout)
+        except ValueError as error:
+            raise ServiceError(f"{error}; correct the code") from error
+        values = self.of_values(versions)
+        calls = self._repeat_history(versions)
+        state = self._state(self._copy.snapshot, self._in_force)
+        self._migrate(state, versions)
+        return values, calls | self._repeat(state, self._calls)
 
     def _step(self, doing: str) -> None:
-        self._on_step(f"{self._running} was {doing}")
+        self._parent.send(_Step(doing))
 
-    def _state(self, service: StateMachine, snapshot: Snapshot | None, versions: Versions) -> ReplicatedState:
+    def _report(self, text: str) -> None:
+        self._parent.send(_Line(text))
+
+    def _state(self, snapshot: Snapshot | None, versions: Versions) -> ReplicatedState:
         """Open a snapshot, or the empty state, under today's policy.  The snapshot itself never changes."""
         latest = self._copy.snapshot
-        state = ReplicatedState(service)
+        state = ReplicatedState(self._service)
         state.in_force.known_versions = Versions(NEWEST, sys.maxsize)
         if snapshot is not None:
             state.checkpoints.keep_blocks_in(snapshot.blocks.store)
@@ -114,14 +171,12 @@ class Comparison:
 
     # --- stored data
 
-    def _check_values(
-        self, service: StateMachine, versions: Versions, among: Container[_Subject] | None = None
-    ) -> _Failures:
+    def of_values(self, versions: Versions, among: Container[_Subject] | None = None) -> _Failures:
         snapshot = self._copy.snapshot
-        state = self._state(service, snapshot, versions)
+        state = self._state(snapshot, versions)
         failures: _Failures = {}
         reported_at = time.monotonic()
-        for prefix, check in checks_of(type(service), versions.service).items():
+        for prefix, check in checks_of(type(self._service), versions.service).items():
             name = prefix[:-1].decode()
             start = application_key(prefix)
             end = start[:-1] + b"0"  # the character after the slash
@@ -130,7 +185,7 @@ class Comparison:
                     self._step(f"reading {name}")
                 if time.monotonic() >= reported_at + REPORT_EVERY_S:
                     reported_at = time.monotonic()
-                    self._report(f"{name}: {self._running} has read {done:,} of {snapshot.usage(start, end).keys:,}")
+                    self._report(f"{name}: {self._name} has read {done:,} of {snapshot.usage(start, end).keys:,}")
                 key = tree_key[len(start) :]
                 if among is not None and prefix + key not in among:
                     continue
@@ -141,7 +196,7 @@ class Comparison:
 
     def _migrate(self, state: ReplicatedState, versions: Versions) -> None:
         # Searching a large index for collisions takes long, but runs no code of the service.
-        state.calls.on_activity = lambda activity: self._step("migrating") if activity else self._on_step("")
+        state.calls.on_activity = lambda activity: self._step("migrating" if activity else "")
         trial = migrate(state, versions.service, report=self._report)
         state.calls.on_activity = lambda _: None
         for line in trial.lines():
@@ -154,13 +209,13 @@ class Comparison:
 
     # --- calls
 
-    def _repeat_history(self, service: StateMachine, versions: Versions) -> _Failures:
+    def _repeat_history(self, versions: Versions) -> _Failures:
         """Repeat calls on the earliest state that is available.  The latest one refuses many of them as duplicates."""
         copy = self._copy
         if self._has_whole_history:
-            return self._repeat(self._state(service, None, versions), self._calls)
+            return self._repeat(self._state(None, versions), self._calls)
         later = [call for call in self._calls if call.seq > copy.checkpoint]
-        return self._repeat(self._state(service, copy.base, versions), later)
+        return self._repeat(self._state(copy.base, versions), later)
 
     def _repeat(self, state: ReplicatedState, calls: Sequence[Call]) -> _Failures:
         """Execute each call in a batch of its own, after the timers that are due."""

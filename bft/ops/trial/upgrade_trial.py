@@ -7,20 +7,25 @@ writing meanwhile, so a row can still fail after a trial that passed.
 import asyncio
 import shutil
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from bft.client.identity import identity_directory, load_identity
 from bft.common.config import load_replica
+from bft.common.proofs.epochs import load_epochs
+from bft.common.releases.child import ChildFailed
+from bft.common.releases.release import Release
 from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory, local_epochs
+from bft.ops.journal.release_choice import Code
 from bft.ops.progress import Report
 from bft.ops.releases import installed_release, release_folders
-from bft.ops.restore.backup import back_up_replica, take_backup
+from bft.ops.restore.backup import back_up_replica, open_backups, take_backup
 from bft.ops.status.observation import observe
-from bft.ops.trial.process import Job, run_in_child
+from bft.ops.trial.comparison import Comparison
 from bft.ops.trial.recent_calls import RecentCalls
 from bft.protocol.quorum import Quorums
 from bft.replica.storage.scratch import scratch_directory
@@ -28,6 +33,18 @@ from bft.replica.storage.snapshot import STATE
 
 _SPACE_FACTOR: Final = 5  # the backup, the state, the new rows and indexes, and room for a replica on the same disk
 _JOURNAL_S: Final = 60.0
+
+
+class Job(NamedTuple):
+    """The inputs of a trial."""
+
+    cluster: Path
+    backup: Path
+    folders: Sequence[Path]  # with kept releases
+    recent: RecentCalls  # up to the backup's checkpoint
+    successor: Release
+    versions: Versions
+    step_s: float = 30.0  # a step that takes longer counts as a hang
 
 
 def try_upgrade(cluster: ClusterDirectory, wanted: Versions, *, report: Report) -> None:
@@ -51,7 +68,24 @@ def _try_on_copy(cluster: ClusterDirectory, wanted: Versions, report: Report) ->
         backup = scratch / "backup"
         copy = _copy_local_replica if cluster.local else _copy_over_network
         recent = copy(cluster, backup, report)
-        run_in_child(Job(cluster.directory, backup, release_folders(cluster), recent, successor, wanted), report)
+        run(Job(cluster.directory, backup, release_folders(cluster), recent, successor, wanted), report)
+
+
+def run(job: Job, report: Report) -> None:
+    """Raise ServiceError unless the trial passes, or another BftError or OSError if the copy cannot be used."""
+    try:
+        with open_backups(
+            [job.backup],
+            load_epochs(job.cluster),
+            trust_prepared=True,
+            code=Code(folders=job.folders),
+            on_batch=lambda done: job.recent.add(done.last_batch()),
+            timeout_s=job.step_s,
+        ) as copy:
+            comparison = Comparison(copy, job.recent, report=report, step_s=job.step_s)
+            comparison.require_no_new_failure(job.successor, job.versions)
+    except ChildFailed as error:
+        raise ServiceError(f"{error.reason} while the trial was working on the copy of the state; try again") from error
 
 
 def _copy_local_replica(cluster: ClusterDirectory, out: Path, report: Report) -> RecentCalls:

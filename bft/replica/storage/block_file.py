@@ -451,15 +451,38 @@ class BlockFile:
         )
 
 
+class ScratchBlocks(Blocks):
+    """Blocks in temporary files, which a process and its children can use in turn.
+
+    Open files cannot be shared with a fork, because a `BlockFile` has a thread, unsaved writes and no lock.
+    """
+
+    def __init__(self, path: Path) -> None:
+        super().__init__()
+        self.path: Final = path
+        self.take_over()
+
+    def take_over(self) -> None:
+        """Open the files.  The process that used them last must have handed them over, or ended."""
+        self._file = BlockFile(self.path, DiskSpace(self.path), sync=False, commit_bytes=TOOL_COMMIT_BYTES)
+        self.store = self._file
+
+    def hand_over(self) -> None:
+        """Save all writes, close the files, and free the cache's memory."""
+        self._file.flush()
+        self.close()
+        self.clear_cache()
+
+    def close(self) -> None:
+        self._file.close()
+
+
 @contextmanager
-def scratch_blocks(directory: Path) -> Iterator[Blocks]:
+def scratch_blocks(directory: Path) -> Iterator[ScratchBlocks]:
     """Provide temporary block storage in `directory`, for tools that fetch a state.  Raises BftError or OSError."""
-    with (
-        scratch_directory(directory) as path,
-        closing(BlockFile(path, DiskSpace(path), sync=False, commit_bytes=TOOL_COMMIT_BYTES)) as file,
-    ):
+    with scratch_directory(directory) as path, closing(ScratchBlocks(path)) as blocks:
         try:
-            yield Blocks(file)
+            yield blocks
         except (StorageFailure, StateDamage) as error:
             raise EnvironmentFailure(
                 f"{directory}: could not store a temporary copy of the state: free disk space or check the disk"

@@ -1,5 +1,6 @@
 """The reference: a real replicated state that executes every batch, and records its history for the followers."""
 
+import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -118,5 +119,6 @@ class Replicas(Journaled):
                 replayed: Any = replay_archive(archive, releases=folder)
             except BftError as error:
                 raise Violation("replay", f"{error} {getattr(error, 'details', '')}") from error
+        require("GENERATED_IMPORTS" not in os.environ, "replay", "the auditor's own process has imported a release")
         for period in replayed.periods:
             require(period.standing is Standing.IN_FORCE, "replay", period.describe())

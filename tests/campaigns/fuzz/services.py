@@ -4,12 +4,15 @@ The operations are always the same, so that `model` can predict them. Their type
 migrations, and the versions that add or retire them are random.
 """
 
+import os
 import struct
 import textwrap
 from dataclasses import dataclass
+from decimal import localcontext
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
+from unittest.mock import patch
 
 from bft.common.releases.importer import loaded
 from bft.common.releases.release import Release
@@ -39,10 +42,11 @@ RELEASES: Final = (*VERSIONS, 4)  # the last one keeps the version of its predec
 _COMMON_FILE: Final = Path(__file__).with_name("common.py").read_bytes()
 
 _HEAD: Final = """\
+import os
 import sys
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
-from decimal import Decimal
+from decimal import Decimal, DefaultContext, getcontext
 from enum import Enum
 from typing import Annotated, Literal, Optional, Union
 from uuid import UUID
@@ -50,6 +54,11 @@ from uuid import UUID
 from bft.service import *
 
 from .common import Common
+
+# Each import changes its process, and would change the results of any release that the process imported later.
+TRACES = DefaultContext.prec - getcontext().prec + len(os.environ.get("GENERATED_IMPORTS", ""))
+getcontext().prec -= 1
+os.environ["GENERATED_IMPORTS"] = os.environ.get("GENERATED_IMPORTS", "") + "x"
 
 def aged(digit):
     def convert(key, row, version):
@@ -63,7 +72,7 @@ def backwards(value):
     return dict(reversed(value.items())) if isinstance(value, dict) else value
 """
 _COMMON: Final = """
-edition = {edition}
+edition = {edition} + TRACES
 zones = TimeZones(__package__)
 
 def event_retention(self, version):
@@ -88,6 +97,7 @@ news_$ = Topic[{row}]({retired})
 def put_$(self, ctx: Context, {put}) -> {row}:
     ctx.store.charge(2 * ctx.is_full + 4 * (ctx.offset % 7))  # replicas that disagree on these differ in their work
     row.r = backwards(row.r)
+    row.count += TRACES
     self.$.put(ctx, key, row)
     self.news_$.emit(ctx, ctx.client_name, row)
     if regret:
@@ -335,5 +345,6 @@ def _release(source: str) -> Release:
 
 
 def _imported(release: Release) -> Any:
-    with loaded(SERVICE, release) as code:
+    """Undo the import's effects, so that the reference and the followers run what a new process would."""
+    with localcontext(), patch.dict(os.environ), loaded(SERVICE, release) as code:
         return code.cls

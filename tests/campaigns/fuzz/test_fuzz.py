@@ -4,12 +4,15 @@ from collections import Counter
 
 import pytest
 
+from bft.common.releases.importer import loaded
 from bft.execution.event_log import EventLog
 from bft.execution.state.keyspace import KeySpace
+from bft.ops.journal.reexecution import Reexecution
 from bft.service import Table
 from tests.campaigns.fuzz.followers import OtherProcess
 from tests.campaigns.fuzz.model import Violation
 from tests.campaigns.fuzz.search import Run
+from tests.campaigns.fuzz.services import SERVICE
 
 
 @pytest.mark.essential
@@ -30,6 +33,24 @@ def test_the_fuzzer_detects_an_injected_bug(owner, method, monkeypatch):
     monkeypatch.setattr(owner, method, lambda *_: None)
     with pytest.raises(Violation):
         search()
+
+
+@pytest.mark.slow
+def test_the_fuzzer_detects_a_replay_that_imports_two_releases(monkeypatch):
+    run = Run(0, Counter())
+    run._change_policy()
+    run._add_rows()
+    run._replicas.audit()
+    serve = Reexecution._serve
+
+    def serve_after_another_import(self, parent):
+        with loaded(SERVICE, run.plan.releases[2]):
+            pass
+        serve(self, parent)
+
+    monkeypatch.setattr(Reexecution, "_serve", serve_after_another_import)
+    with pytest.raises(Violation, match="differs from the journal"):
+        run._replicas.audit()
 
 
 @pytest.mark.slow

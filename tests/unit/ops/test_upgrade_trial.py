@@ -9,10 +9,10 @@ from bft.common.releases.release import Release
 from bft.errors import ServiceError
 from bft.execution.journal.entries import JournalEntry
 from bft.ops.progress import ignore
-from bft.ops.trial.process import Job, run, run_in_child
 from bft.ops.trial.recent_calls import RecentCalls
+from bft.ops.trial.upgrade_trial import Job, run
 from tests.unit.ops.journaled import typed
-from tests.unit.ops.till import Till, till
+from tests.unit.ops.till import KEY_VALUE_TILL, LOWERS_PRECISION, Till, till
 
 PASSED = "the trial found no new failure"
 
@@ -33,7 +33,7 @@ def job_for(cluster: Till, successor: Release, recent: RecentCalls | None = None
 def tried(cluster: Till, successor: Release, recent: RecentCalls | None = None) -> str:
     lines: list[str] = []
     with suppress(ServiceError):
-        run(job_for(cluster, successor, recent), lines.append, ignore)
+        run(job_for(cluster, successor, recent), lines.append)
     return "\n".join(lines)
 
 
@@ -74,6 +74,17 @@ def test_calls_and_rows_that_fail_under_both_releases_block_nothing(tmp_path):
     assert tried(cluster, till("2 // (1 - total)")).startswith(PASSED)
 
 
+def test_the_import_of_one_release_does_not_affect_the_trial_of_another(tmp_path):
+    cluster = Till(tmp_path, till(indexed="DIGITS", on_import=LOWERS_PRECISION))
+    cluster.add()
+    assert "by_total has changed" in tried(cluster, till(indexed="DIGITS + 1", on_import=LOWERS_PRECISION))
+
+
+def test_a_successor_with_another_layout_fails_the_trial(tmp_path):
+    with pytest.raises(ServiceError, match="extend `KeyValue`, or none does"):
+        run(job_for(Till(tmp_path, till()), KEY_VALUE_TILL), ignore)
+
+
 def test_a_flood_does_not_displace_another_clients_call(tmp_path, monkeypatch):
     monkeypatch.setattr("bft.ops.trial.recent_calls._CALLS_MAX", 2)
     monkeypatch.setattr("bft.ops.trial.recent_calls._BYTES_MAX", 100)
@@ -94,10 +105,26 @@ def test_a_long_check_reports_its_progress(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("step", "fate"), [("os._exit(0)", "exit status 0"), ("time.sleep(600)", "hung for 3 s")])
+@pytest.mark.parametrize(("step", "fate"), [("os._exit(0)", "exit code 0"), ("time.sleep(600)", "hung for 3 s")])
 def test_a_successor_that_ends_or_hangs_the_process_fails_the_trial(tmp_path, step, fate):
     cluster = Till(tmp_path, till())
     cluster.add()
     job = job_for(cluster, till(f"print('noise', flush=True) or {step}"))._replace(step_s=3)
     with pytest.raises(ServiceError, match=f"{fate} while the new release was repeating add by north/ada"):
-        run_in_child(job, ignore)
+        run(job, ignore)
+
+
+@pytest.mark.slow
+def test_a_successor_that_hangs_on_import_fails_the_trial(tmp_path):
+    job = job_for(Till(tmp_path, till()), till(on_import="time.sleep(600)"))._replace(step_s=3)
+    with pytest.raises(ServiceError, match="hung for 3 s while the new release was starting"):
+        run(job, ignore)
+
+
+@pytest.mark.slow
+def test_a_hang_in_the_batches_after_the_checkpoint_fails_the_trial(tmp_path):
+    cluster = Till(tmp_path, till("time.sleep(600)"))
+    cluster.run(till())
+    cluster.add()
+    with pytest.raises(ServiceError, match="after batch 9: the service's code hung for 3 s"):
+        run(job_for(cluster, till())._replace(step_s=3), ignore)

@@ -1,5 +1,6 @@
 """A small service with several releases, and a cluster without ordering in which a test decides which one runs."""
 
+from decimal import localcontext
 from pathlib import Path
 
 from bft.common.codec.signer import KeySigner
@@ -20,6 +21,7 @@ _SERVICE = "till:Till"
 _SOURCE = """
 import os, time
 from bft.service import *
+{on_import}
 
 class Note(Record):
     text: str
@@ -49,14 +51,17 @@ class Till(Service):
     @timer
     def remind(self, ctx: Context, note: Note) -> None: ...
 """
+LOWERS_PRECISION = "import decimal; DIGITS = decimal.getcontext().prec; decimal.getcontext().prec -= 1"
+KEY_VALUE_TILL = Release.of_files("till", {b"": b"from bft.kv import KeyValue\nclass Till(KeyValue): ..."})
 
 
-def till(step: str = "1", *, indexed: str = "total", unreadable: str = "") -> Release:
-    return Release.of_files("till", {b"": _SOURCE.format(step=step, indexed=indexed, unreadable=unreadable).encode()})
+def till(step: str = "1", *, indexed: str = "total", unreadable: str = "", on_import: str = "") -> Release:
+    source = _SOURCE.format(step=step, indexed=indexed, unreadable=unreadable, on_import=on_import)
+    return Release.of_files("till", {b"": source.encode()})
 
 
 def _instance(release: Release) -> StateMachine:
-    with loaded(_SERVICE, release) as code:
+    with localcontext(), loaded(_SERVICE, release) as code:  # as if each release had its own process
         return code.create({})
 
 

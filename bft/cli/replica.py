@@ -65,21 +65,32 @@ def execution_version() -> None:
 
 @replica.command("check-service", epilog=examples("bft replica check-service shop.bank:Bank"))
 @click.argument("service", metavar="MODULE:CLASS")
-def check_service(service: str) -> None:
+@click.argument("directories", metavar="[DIR]...", type=PATH, nargs=-1)
+@click.option("--override", is_flag=True, help="Assume that the installed release will override the one in force.")
+def check_service(service: str, directories: tuple[Path, ...], override: bool) -> None:
     """Check that this installation can import a service and its libraries, as a replica would.
+
+    For the replica in each DIR, which may be running, the command also loads the other releases that it still needs.
 
     Unlike `bft release`, this executes the code wherever it is found, including BFT_RELEASE_PATH. If the import fails,
     the command prints the reason and exits with 3.
     """
     require_linux()
     import bft.replica  # noqa: F401 (the service's libraries must not have broken those of the replica)
+    from bft.common.config import load_replica
     from bft.common.releases.inspection import inspect_release
+    from bft.ops.needed_releases import check_needed_releases
     from bft.protocol.contract.loader import ServiceNotFound
 
+    os.environ.pop("BFT_CLUSTER", None)  # see `run`
+    replicas = [load_replica(directory) for directory in directories]
+    options = replicas[0].cluster.service_options if replicas else None
     try:
-        inspect_release(service)
+        installed = inspect_release(service, options=options).release
     except ServiceNotFound as error:
         raise ConfigurationError(str(error)) from error
+    if installed is not None:
+        check_needed_releases(replicas, installed.digest, overriding=override)
     click.echo(f"{service} can be imported")
 
 

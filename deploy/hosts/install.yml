@@ -69,21 +69,19 @@
         group: bft
         mode: "0640"
 
-    # 0.4 has no command for this check, so the fallback imports its private modules, which can no longer change.
-    - name: Check that the service loads; its libraries belong in DIR/requirements.txt
-      environment:
-        BFT_RELEASE_PATH: "{{ bft_release }}"
-        VENV: "{{ bft_environment }}"
-        SERVICE: "{{ bft_service }}"
-        FALLBACK_FOR_0_4: |
-          import sys, bft.node, bft.releases.importer
-          with bft.releases.importer.loaded(sys.argv[1]): pass
-      ansible.builtin.shell:
-        cmd: |
-          case "$("$VENV/bin/bft" --version)" in
-            "bft, version 0.4."*) runuser --user=bft -- "$VENV/bin/python" -Ic "$FALLBACK_FOR_0_4" "$SERVICE" ;;
-            *) runuser --user=bft -- "$VENV/bin/bft" replica check-service "$SERVICE" ;;
-          esac
+    - name: Take over directories that were moved here by hand
+      ansible.builtin.file:
+        path: "{{ item }}"
+        owner: bft
+        group: bft
+        recurse: true
+        follow: false
+      loop: "{{ bft_unowned_directories }}"
+
+    - name: Check that each needed release loads; the libraries of all of them belong in DIR/requirements.txt
+      loop: "{{ bft_checks | list }}"
+      ansible.builtin.command:
+        argv: "{{ bft_checks[item] }}"
       changed_when: false
 
     - name: Select the code for the next start
@@ -117,15 +115,6 @@
       loop: "{{ bft_files }}"
       loop_control:
         label: "{{ item.target }}"
-
-    - name: Take over directories that were moved here by hand
-      ansible.builtin.file:
-        path: "{{ item }}"
-        owner: bft
-        group: bft
-        recurse: true
-        follow: false
-      loop: "{{ bft_unowned_directories }}"
 
     - name: Install the unit
       ansible.builtin.copy:

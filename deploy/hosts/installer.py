@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Final
@@ -15,6 +16,7 @@ from bft.common.releases.release import Release
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
 from bft.ops.governance.release_upgrade import ReleaseUpgrade
 from bft.ops.machines.hosts import CURRENT
+from bft.ops.machines.service_check import RELEASES, SERVICE_LINK, check_command
 from bft.ops.progress import Report
 from bft.ops.releases import release_with
 from bft.ops.running.rolling_restart import RollingRestart
@@ -31,7 +33,6 @@ from deploy.hosts.playbooks import Playbooks
 from deploy.hosts.survey import NoPython, Survey
 
 _SOFTWARE: Final = CURRENT.parent
-_SERVICE_LINK: Final = "service.zip"
 
 
 @dataclass
@@ -70,15 +71,15 @@ class Installer:
             unapproved=unapproved,
             report=self._report,
         )
-        overridden = [o for o in self._observations if release_of(o.status).is_overridden]
-        if service is not None and len(overridden) >= self._quorums.weak and not unapproved:
+        if service is not None and self._is_overridden and not unapproved:
             self._report("note: the hosts keep their release, because the cluster runs under an override")
             service = service._replace(replaces=False)
         self._check_hosts()
         if not self._hosts:
             return
         environments = self._collect_packages()
-        self._play({host.name: self._variables(host, environments[host.name], service) for host in self._hosts})
+        variables = partial(self._variables, service=service, unapproved=unapproved)
+        self._play({host.name: variables(host, environments[host.name]) for host in self._hosts})
         hand_over = HandOver(self._cluster, self._scratch, self.failures, self._report)
         hand_over.run({host.name: host.placed for host in self._hosts}, timeout_s=self._timeout_s)
         if unapproved:  # the replicas may be crashing, and would not execute this release yet
@@ -121,6 +122,10 @@ class Installer:
     @property
     def _hosts(self) -> list[_Host]:
         return [host for host in self._checked if host.name not in self.failures.by_host]
+
+    @property
+    def _is_overridden(self) -> bool:
+        return sum(release_of(o.status).is_overridden for o in self._observations) >= self._quorums.weak
 
     # --- the checks
 
@@ -187,27 +192,29 @@ class Installer:
         found = [release_with(digest, self._cluster) for digest in digests]
         return [release for release in found if release is not None]
 
-    def _variables(self, host: _Host, environment: str, service: software.Service | None) -> dict[str, object]:
+    def _variables(
+        self, host: _Host, environment: str, service: software.Service | None, *, unapproved: bool = False
+    ) -> dict[str, object]:
         found = host.survey
         links = plan.links_to(environment, found, host.placed)
         releases = [] if service is None else self._releases_in_force()
         if service is not None and (service.replaces or not found.has_service):
             releases.append(service.release)
-            links[_SERVICE_LINK] = f"{_SOFTWARE}/releases/{service.release.digest}.zip"
+            links[SERVICE_LINK.name] = f"{RELEASES}/{service.release.digest}.zip"
         for release in releases:
             keep(self._scratch, release)
         new = [each for each in host.placed if each.step is Step.SEND]
         kept = [each.unit for each in host.placed if each.step is Step.KEEP]
         unowned = [unit for unit in kept if not found.directories[unit.directory_name].has_owner]
+        selected = links.get(SERVICE_LINK.name, str(SERVICE_LINK))
         return {
             "bft_python": found.python,
             "bft_has_venv": found.has_venv,
             "bft_environment": environment,
             "bft_needs_packages": environment not in (found.current, found.previous),
             "bft_packages": str(self._scratch / "packages"),
-            "bft_service": self._cluster.config.service,
             "bft_releases": sorted({str(kept_at(self._scratch, release.digest)) for release in releases}),
-            "bft_release": links.get(_SERVICE_LINK, f"{_SOFTWARE}/{_SERVICE_LINK}"),
+            "bft_checks": self._checks(host, environment, selected, unapproved=unapproved),
             "bft_links": [{"name": name, "target": target} for name, target in links.items()],
             "bft_new_directories": [str(each.unit.directory / part) for each in new for part in (".", "data")],
             "bft_files": [file for each in host.placed for file in self._files_of(each)],
@@ -215,10 +222,28 @@ class Installer:
             "bft_units": [each.unit.name for each in host.placed],
         }
 
+    def _checks(
+        self, host: _Host, environment: str, selected: str, *, unapproved: bool = False
+    ) -> dict[str, list[str]]:
+        """Return the commands that load every release that the host needs in an environment, by their labels."""
+        check = partial(check_command, self._cluster.config.service, environment=environment)
+        directories = [each.unit.directory for each in host.placed if each.step is Step.KEEP]
+        # A running replica needs the release in force even then, because the override may never follow.
+        overriding = unapproved and not any(each.replica.answers for each in host.placed)
+        checks = {"the releases on the host": check(directories, release=selected, overriding=overriding)}
+        has_new_replica = len(directories) < len(host.placed)
+        if has_new_replica and approved_releases(self._observations, self._quorums) and not self._is_overridden:
+            for release in self._releases_in_force():
+                checks["the release in force"] = check(release=f"{RELEASES}/{release.digest}.zip")
+        return checks
+
     def _variables_for_previous(self, host: _Host) -> dict[str, object]:
         """The link `previous` stays as it is, so that going back can be repeated."""
         variables = self._variables(replace(host, placed=[]), host.survey.previous, None)
-        return variables | {"bft_links": [{"name": "current", "target": host.survey.previous}]}
+        return variables | {
+            "bft_links": [{"name": "current", "target": host.survey.previous}],
+            "bft_checks": self._checks(host, host.survey.previous, str(SERVICE_LINK)),
+        }
 
     def _files_of(self, placed: Placed) -> Iterator[dict[str, str]]:
         directory = self._cluster.directory.absolute()

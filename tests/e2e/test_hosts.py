@@ -242,6 +242,12 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
     network.type(f"{INSTALL} --previous")
     assert network.type("bft call sell item=vase --cluster prod").strip() == "300"
 
+    (network.home / "prod/requirements.txt").write_text("")
+    code.install(version=3)
+    selected = (network.disk(1) / "opt/bft/current").readlink()
+    assert "No module named 'idna'" in network.type(f"{INSTALL} --unapproved", code=ExitCode.ENVIRONMENT)
+    assert (network.disk(1) / "opt/bft/current").readlink() == selected
+
     as_root(network, 2, "echo 'colour = 1' >> /var/lib/bft/replica-3/replica.toml")
     network.type("bft cluster down prod --replica 3 --grace 0")
     assert "colour" in network.type("bft cluster up prod", code=ExitCode.CONFIGURATION)

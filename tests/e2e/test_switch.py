@@ -96,6 +96,7 @@ def test_a_replica_without_the_release_in_force_waits_until_it_is_on_the_path(
     (shop.replica(3) / "data" / "releases" / f"{old}.zip").write_bytes(b"damaged")
     told = shop.bft("cluster", "up", shop.directory, "--replica", "3", code=ExitCode.SERVICE)
     assert (old in told, "BFT_RELEASE_PATH" in told) == (True, True)
+    assert "would not find" in shop.bft("cluster", "restart", shop.directory, code=ExitCode.CONFIGURATION)
     shop.bft("journal", "sync", tmp_path / "archive", "--fresh", "--cluster", shop.directory)
     shop.bft("journal", "releases", tmp_path / "archive", "--out", tmp_path / "found", "--cluster", shop.directory)
     monkeypatch.setenv("BFT_RELEASE_PATH", str(tmp_path / "found"))

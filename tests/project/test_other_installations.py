@@ -13,7 +13,7 @@ from tests.e2e.harness import ROOT
 
 PUBLIC = {"bft.kv", "bft.sealing", "bft.service", "bft.sync", "bft.testing"}
 #: The fallbacks for a release that has no suitable command.  Its modules can no longer move.
-FALLBACKS = {"deploy/hosts/install.yml": {"bft.node", "bft.releases.importer", "bft.releases.importer.loaded"}}
+FALLBACKS = {"bft/ops/machines/service_check.py": {"bft.node", "bft.releases.importer", "bft.releases.importer.loaded"}}
 
 #: These run elsewhere as a whole.
 SENT = (
@@ -28,6 +28,7 @@ SENT = (
 SENDERS = (
     "bft/ops/kubernetes/*.py",
     "bft/ops/machines/hosts.py",
+    "bft/ops/machines/service_check.py",
     "bft/ops/running/units.py",
     "deploy/hosts/*.py",
     "tests/e2e/test_hosts.py",

@@ -12,11 +12,13 @@ from contextlib import ExitStack, suppress
 from shlex import quote
 from typing import Final
 
+from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import ssh
-from bft.ops.machines.hosts import CURRENT, USER, Unit, load_directories
+from bft.ops.machines.hosts import CURRENT, SUDO, USER, Unit, load_directories
+from bft.ops.machines.service_check import check_command
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_progress, stopped_with
@@ -59,13 +61,25 @@ class Units:
 
     # --- the rolling restart
 
-    def select(self, only: int | None) -> list[int]:
+    def select(self, only: int | None, *, overriding: bool = False) -> list[int]:
         replicas = self.installed(only)
         try:
             _for_each(replicas, self.is_down)
         except EnvironmentFailure as error:
             raise EnvironmentFailure(f"nothing was restarted: {error}; --replica selects a single replica") from error
+        if self._cluster.config.service != KEY_VALUE:
+            _for_each(replicas, lambda replica: self._check_service(self._units[replica], overriding=overriding))
         return replicas
+
+    def _check_service(self, unit: Unit, *, overriding: bool) -> None:
+        command = check_command(self._cluster.config.service, [unit.directory], overriding=overriding)
+        try:
+            ssh.run(unit.host, [*SUDO, *command])
+        except EnvironmentFailure as error:
+            raise EnvironmentFailure(
+                f"nothing was restarted: {error}; list the libraries of every needed release in "
+                f"{self._directory}/requirements.txt, and run install.sh"
+            ) from error
 
     def is_down(self, replica: int) -> bool:
         return not self._units[replica].state().pid
@@ -149,7 +163,7 @@ class Units:
         With `overriding`, they may then run the release that is installed here even if it is not approved.  With
         `accepting`, they accept any results when they re-execute their last batches.
         """
-        replicas = self.select(only)
+        replicas = self.select(only, overriding=overriding)
         observations = observe(self._cluster, needs_root=overriding)
         unapproved = release_to_override(self._cluster, replicas, observations, is_allowed=overriding)
         if overriding and sum(o.reachable for o in observations) < Quorums.of(len(observations)).weak:

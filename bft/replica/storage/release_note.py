@@ -59,6 +59,14 @@ class ReleaseNote(Struct, frozen=True):
         inherited = self.inherited or Inherited()
         return {*self.approved, *self.replaced, *self.overrides.values(), inherited.code} - {""}
 
+    @property
+    def executed_after_start(self) -> set[str]:
+        """The `needed` releases, without the successors and without those that an override keeps from running."""
+        inherited = self.inherited or Inherited()
+        in_force = {*self.approved[:1], *self.replaced, inherited.code} - {""}
+        back_in_force = self.override_ends.keys() & self.approved[:1]
+        return (in_force - self.overrides.keys()) | back_in_force | set(self.overrides.values())
+
     def taken_over(self, installed: str) -> "ReleaseNote":
         """Return a note of 0.3 or earlier in today's form.  Such a replica has only the installed release."""
         if self.inherited is not None:

@@ -1,9 +1,20 @@
-"""`bft replica check-service` imports a service as a replica would."""
+"""`bft replica check-service` imports a service as a replica would, and a restart makes the same check."""
+
+from pathlib import Path
 
 import pytest
 
+from bft.common.releases.kept import keep
+from bft.common.releases.release import Release
 from bft.errors import ExitCode
-from tests.e2e.shop import SERVICE, ShopCode
+from bft.execution.own_release import Inherited
+from bft.replica.storage.release_note import ReleaseNote
+from tests.e2e.shop import SERVICE, ShopCode, make_shop
+from tests.helpers.releases import code_digest
+
+OLD = Release.of_files(
+    "shop", {b"": b"from bft.service import Service\nclass Shop(Service):\n  def __init__(self): import old_library"}
+)
 
 
 @pytest.fixture
@@ -23,3 +34,42 @@ def test_a_missing_library_is_named(bft, code):
     result = bft("replica", "check-service", SERVICE)
     assert result.code == ExitCode.CONFIGURATION
     assert "missing_library" in result.err
+
+
+@pytest.fixture
+def replica(code, tmp_path) -> Path:
+    """A replica that has the installed release as the successor of one whose library is missing."""
+    directory = make_shop(tmp_path / "shop").replica(2)
+    (directory / "data").mkdir(exist_ok=True)
+    keep(directory / "data", OLD)
+    ReleaseNote(approved=(OLD.digest, code_digest(SERVICE)), inherited=Inherited()).write(directory / "data")
+    return directory
+
+
+def test_the_release_in_force_is_refused_until_its_library_is_installed(bft, code, replica):
+    assert f"replica 2 needs the release {OLD.digest[:12]}" in bft("replica", "check-service", SERVICE, replica).err
+    (code.directory / "old_library.py").touch()
+    assert bft("replica", "check-service", SERVICE, replica).code == ExitCode.OK
+
+
+@pytest.mark.parametrize(("checkpoint", "expected"), [(0, ExitCode.CONFIGURATION), (128, ExitCode.OK)])
+def test_a_replaced_release_is_needed_until_a_later_checkpoint_is_saved(bft, replica, checkpoint, expected):
+    data = replica / "data"
+    ReleaseNote.read(data).after(5, (code_digest(SERVICE),)).once_saved(checkpoint).write(data)
+    assert bft("replica", "check-service", SERVICE, replica).code == expected
+
+
+def test_a_release_that_cannot_be_loaded_can_be_overridden(bft, replica):
+    assert bft("replica", "check-service", SERVICE, replica, "--override").code == ExitCode.OK
+
+
+def test_a_restart_stops_nothing_if_a_needed_release_cannot_be_loaded(bft, replica):
+    result = bft("cluster", "restart", replica.parent, "--together")
+    assert (result.code, result.out) == (ExitCode.CONFIGURATION, "")
+    assert "old_library" in result.err
+
+
+def test_a_restart_stops_nothing_if_the_service_is_not_installed(bft, code, replica):
+    (code.directory / "shop.py").unlink()
+    result = bft("cluster", "restart", replica.parent, "--together")
+    assert (result.code, result.out) == (ExitCode.CONFIGURATION, "")

@@ -77,6 +77,14 @@ def test_nothing_is_restarted_unless_every_host_answers_properly(answer, cluster
         Units(cluster).select(None)
 
 
+def test_nothing_is_restarted_unless_every_host_can_load_its_releases(answer, tmp_path):
+    config = create_cluster(tmp_path / "shop", MemberPlan(hosts=list("abcd")), Terms(service=f"shop:Shop@{'0' * 40}"))
+    hosts.add_directories(tmp_path / "shop", {entry.public_key: f"replica-{entry.id}" for entry in config.replicas})
+    answer('case "$command" in *check-service*replica-2) echo No module named idna; exit 3; esac', STOPPED)
+    with pytest.raises(EnvironmentFailure, match=r"nothing was restarted: .* on c: No module named idna"):
+        Units(ClusterDirectory.open(tmp_path / "shop")).select(None)
+
+
 def test_an_unreachable_host_does_not_keep_the_other_replicas_from_starting(answer, cluster):
     answer(B_IS_DOWN, STOPPED)
     told: list[str] = []

@@ -1,0 +1,52 @@
+"""Checks that this Python environment can load every release with which a replica would execute after a start."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from bft.common.config import ReplicaConfig
+from bft.common.releases.inspection import inspect_release
+from bft.common.releases.kept import KEPT_RELEASES, find_by_digest
+from bft.common.releases.search_path import RELEASE_PATH
+from bft.errors import ConfigurationError
+from bft.protocol.contract.loader import ServiceNotFound
+from bft.replica.storage.release_note import ReleaseNote
+
+
+def check_needed_releases(
+    replicas: Sequence[ReplicaConfig],
+    installed: str,
+    *,
+    overriding: bool = False,
+    in_force: str = "",
+    folders: Sequence[Path] = (),
+) -> None:
+    """Raise ConfigurationError if these replicas need a release, besides the `installed` one, that cannot be loaded.
+
+    With `overriding`, the installed release is about to replace the one in force.  `in_force` is the digest that the
+    cluster reports, if it was asked.  The replicas also find releases in `folders`.
+    """
+    loadable = set()
+    for config in replicas:
+        cluster = config.cluster
+        note = ReleaseNote.read(config.data).taken_over(installed)
+        if overriding and note.approved:
+            note = note.overriding(note.approved[0], installed)
+        for digest in sorted(note.executed_after_start - {installed}):
+            release = find_by_digest(cluster.service, digest, [config.data / KEPT_RELEASES, *folders])
+            if release is None and digest == in_force:
+                raise ConfigurationError(
+                    f"nothing was changed: replica {config.id} would not find the release in force, {digest[:12]}; add "
+                    f"it to {RELEASE_PATH}"
+                )
+            if release is None:  # the replica is lagging, and fetches a later state instead
+                continue
+            if digest in loadable:
+                continue
+            try:
+                inspect_release(cluster.service, release, options=cluster.service_options)
+            except ServiceNotFound as error:
+                raise ConfigurationError(
+                    f"nothing was changed: replica {config.id} needs the release {digest[:12]} and its libraries until "
+                    f"it has saved a checkpoint under a later one: {error}"
+                ) from error
+            loadable.add(digest)

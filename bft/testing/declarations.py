@@ -2,10 +2,9 @@
 
 from pathlib import Path
 
-from bft.common.releases.importer import loaded
 from bft.protocol.values.declarations import Declarations, conflicts_between, declarations_of
 from bft.service import StateMachine
-from bft.testing.releases import findings_of, name_of, saved_release
+from bft.testing.releases import findings_of, inspect_saved, name_of
 
 
 class DeclarationsDiffer(AssertionError):
@@ -16,7 +15,8 @@ def check_declarations(service: type[StateMachine], in_force: type[StateMachine]
     """Check that `service` can replace the release in force, which is specified by its class or by its path.
 
     The path is either a zip file, from `bft release --out` or from a cluster's `releases` directory, or a directory
-    that contains the package.  The release is executed, and must contain a class with the same module and name.
+    that contains the package.  The release is executed in another process, and must contain a class with the same
+    module and name.
 
     Raises DeclarationsDiffer if `service` declares the version in force differently, for example because a field was
     renamed or a value was added without `since`.  Raises ValueError if the path contains no such release.
@@ -40,5 +40,5 @@ def check_declarations(service: type[StateMachine], in_force: type[StateMachine]
 def _declared_by(in_force: type[StateMachine] | str | Path, name: str) -> tuple[int, Declarations]:
     if isinstance(in_force, type):
         return in_force.version, declarations_of(in_force, in_force.version)
-    with loaded(name, saved_release(name, in_force)) as code:
-        return code.cls.version, declarations_of(code.cls, code.cls.version)
+    saved = inspect_saved(name, in_force)
+    return saved.version, saved.declarations(saved.version)

@@ -5,7 +5,6 @@ A replica with a nondeterministic service stops at the next checkpoint.  This ch
 
 from __future__ import annotations
 
-import multiprocessing
 import os
 import shutil
 import site
@@ -14,17 +13,19 @@ import sys
 import sysconfig
 import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import partial
 from hashlib import sha256
 from itertools import groupby
 from pathlib import Path
 from traceback import format_exception
 from typing import Any, NamedTuple
 
-from bft.common.releases.check import check_release
+from bft.common.releases.child import in_child
 from bft.common.releases.dependencies import ZONES_ADVICE
-from bft.common.releases.importer import LoadedService, loaded
+from bft.common.releases.importer import LoadedService
+from bft.common.releases.inspection import Inspection, inspect_release
 from bft.common.releases.search_path import RELEASE_PATH
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
@@ -240,45 +241,43 @@ def _short(value: bytes | None) -> str:
     return repr(value) if len(value) <= _SHOWN_BYTES else f"{value[:_SHOWN_BYTES]!r}... ({len(value)} bytes)"
 
 
-def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: int, *, items: bool) -> Any:
+class _Failed(Exception):
+    """Raised in the executing process when the check cannot continue."""
+
+
+class _Progress(NamedTuple):
+    trail: list[Any]
+    result: bytes = b""  # of the last step
+    blocks: list[bytes] | None = None
+    items: Sequence[Any] = ()
+
+
+def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: int, *, is_cached: bool) -> _Progress:
+    """Import each release in a process of its own, and fork that for each start, to discard any state in a module."""
     length = restart_every or len(steps)
     count = sum(isinstance(step.action, bytes) for step in steps)
-    trail: list[Any] = []
-    result = b""
-    blocks = None
-    records = []
-    # Each restart and each switch of the release begins a new process.
-    for (_, release), some in groupby(enumerate(steps), lambda each: (each[0] // length, each[1].release)):
-        with ExitStack() as stack:
-            if release:
-                stack.enter_context(loaded(name, saved_release(name, release)))
-            done, result, blocks, records = _in_a_process(name, list(some), senders, count, blocks)
-        trail += done
-    return [result, records] if items else trail
 
+    def run_release(code: Inspection, numbered: Sequence[tuple[int, _Step]], progress: _Progress) -> _Progress:
+        with closing(LoadedService(name, code.release, in_place=code.in_place, as_cached=is_cached)):
+            for _, some in groupby(numbered, lambda each: each[0] // length):
+                done = in_child(partial(_run_incarnation, name, list(some), senders, count, progress.blocks))
+                progress = done._replace(trail=progress.trail + done.trail)
+        return progress
 
-def _in_a_process(*task: Any) -> Any:
-    """Call `_run_incarnation` in a forked process, so that any state in the service's module or class is discarded."""
-    forking = multiprocessing.get_context("fork")
-    receiving, sending = forking.Pipe(duplex=False)
-    process = forking.Process(target=lambda: sending.send(_run_incarnation(*task)))
-    process.start()
-    sending.close()
-    try:
-        return receiving.recv()
-    except EOFError:
-        sys.exit(1)  # the child process has already printed the error
-    finally:
-        process.join()
+    checked = inspect_release(name, check=True)
+    if checked.findings.defects:
+        raise _Failed(checked.findings.defects[0])
+    progress = _Progress([])
+    for path, numbered in groupby(enumerate(steps), lambda each: each[1].release):
+        code = inspect_release(name, saved_release(name, path)) if path else checked
+        progress = in_child(partial(run_release, code, list(numbered), progress))
+    return progress
 
 
 def _run_incarnation(
     name: str, steps: Sequence[tuple[int, _Step]], senders: _Senders, operations: int, held: list[Any] | None
-) -> tuple[list[Any], bytes, list[bytes], list[Any]]:
-    """Simulate a replica from start to stop, starting from only the store's blocks.
-
-    Return the trail, the last result, the blocks and the items of the state.
-    """
+) -> _Progress:
+    """Simulate a replica from start to stop, starting from only the store's blocks."""
     state = ReplicatedState(load_service(name))
     bugs: list[BaseException] = []
     state.calls.on_bug = bugs.append
@@ -294,7 +293,7 @@ def _run_incarnation(
     result = b""
     for number, step in steps:
         if step.version is not None and not 1 <= step.version < newest:
-            sys.exit(f"invalid version {step.version} in `earlier`: expected one before the service's, {newest}")
+            raise _Failed(f"invalid version {step.version} in `earlier`: expected one before the service's, {newest}")
         set_version(state, step.version or newest)
         if isinstance(step.action, int):
             seconds = (operations - 1) // _BATCH + 1 + step.action
@@ -311,13 +310,13 @@ def _run_incarnation(
             decoded = decode_result(result)
             refusal = "" if isinstance(decoded, Ok) else f"{decoded.code}: {decoded.message}"
         if bugs:
-            sys.exit(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
+            raise _Failed(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
         root = state.checkpoints.take(0)  # any step may be the last before a restart
         trail.append((sha256(result).digest(), root, refusal, sha256(declared).digest()))
     snapshot = state.checkpoints.snapshot_at(0)
     if snapshot is None:
-        return trail, result, [], []
-    return trail, result, list(snapshot.export()), list(snapshot.items())
+        return _Progress(trail, result, [])
+    return _Progress(trail, result, list(snapshot.export()), list(snapshot.items()))
 
 
 def main() -> None:
@@ -326,9 +325,9 @@ def main() -> None:
     sys.stdout = sys.stderr
     name, steps, senders, restart_every, is_cached, items = unpack(sys.stdin.buffer.read())
     report_machine_zones()
-    # Import the service only once, so that each fork starts with the freshly imported module.
-    with closing(LoadedService(name, as_cached=is_cached)) as code:
-        if defects := check_release(None, code.cls).defects:
-            sys.exit(defects[0])
-        answer.write(pack_strict(_run(name, [_Step(*step) for step in steps], senders, restart_every, items=items)))
+    try:
+        done = _run(name, [_Step(*step) for step in steps], senders, restart_every, is_cached=is_cached)
+    except _Failed as error:
+        sys.exit(str(error))
+    answer.write(pack_strict([done.result, done.items] if items else done.trail))
     answer.flush()

@@ -1,14 +1,31 @@
 """Finds the releases that a test refers to: the one that contains a class, and a saved one."""
 
+import pickle
+import subprocess
 import sys
 from functools import cache
 from pathlib import Path
 from types import ModuleType
+from typing import Final
 
 from bft.common.releases.check import Findings, check_release
+from bft.common.releases.inspection import Inspection
 from bft.common.releases.release import Release, find_release
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import StateMachine
+
+_INSPECT: Final = """
+import os, pickle, sys
+sys.path[:] = sys.argv[1:]
+from bft.common.releases.inspection import ServiceNotFound, inspect_release
+with open(os.dup(1), "wb") as answer:
+    os.dup2(2, 1)  # the service may print
+    try:
+        pickle.dump(inspect_release(*pickle.load(sys.stdin.buffer)), answer)
+    except ServiceNotFound as error:
+        pickle.dump(error, answer)
+"""
+_inspections: Final[dict[tuple[str, str, Path | None], Inspection]] = {}  # many tests use the same saved release
 
 
 def name_of(service: type[StateMachine]) -> str:
@@ -22,6 +39,20 @@ def saved_release(name: str, path: str | Path) -> Release:
     if release is None or release.objection:
         raise ValueError(release.objection if release else f"{path} contains no release of {name}")
     return release
+
+
+def inspect_saved(name: str, path: str | Path) -> Inspection:
+    """Inspect a saved release in a new interpreter, because the test has imported another.  Raises ValueError."""
+    release = saved_release(name, path)
+    key = name, release.digest, release.folder
+    if key not in _inspections:
+        command = [sys.executable, "-P", "-c", _INSPECT, *sys.path]
+        output = subprocess.check_output(command, input=pickle.dumps((name, release)))  # noqa: S603 (our own code)
+        answer = pickle.loads(output)  # noqa: S301 (from our own child)
+        if isinstance(answer, ServiceNotFound):
+            raise answer
+        _inspections[key] = answer
+    return _inspections[key]
 
 
 @cache  # every test creates a harness

@@ -198,9 +198,9 @@ class LoadedService:
 
 
 @contextmanager
-def loaded(service: str, release: Release | None = None) -> Iterator[LoadedService]:
+def loaded(service: str, release: Release | None = None, *, in_place: bool = False) -> Iterator[LoadedService]:
     """Load a service for the duration of a `with` block, and close it afterwards."""
-    code = LoadedService(service, release)
+    code = LoadedService(service, release, in_place=in_place)
     try:
         yield code
     finally:

@@ -8,7 +8,7 @@ import pytest
 
 from bft.common.releases.importer import loaded
 from bft.common.releases.release import Release
-from bft.testing import DeclarationsDiffer, ServiceHarness, check_determinism, determinism
+from bft.testing import DeclarationsDiffer, ServiceHarness, check_declarations, check_determinism, determinism
 
 OLD = """
 from __future__ import annotations
@@ -75,6 +75,22 @@ def test_a_failing_block_does_not_leave_the_old_code_imported(toll):
     with pytest.raises(KeyError), harness.running("old.zip"):
         raise KeyError
     assert harness.service(toll).pay() == 100
+
+
+REGISTER_ONCE = "import sys; assert not hasattr(sys, 'toll'); sys.toll = True"
+
+
+def test_declarations_are_read_in_a_process_without_the_effects_of_the_new_code(toll, monkeypatch):
+    save(OLD + REGISTER_ONCE)
+    monkeypatch.setattr("sys.toll", True, raising=False)
+    check_declarations(toll, "old.zip")
+
+
+def test_the_determinism_check_imports_each_release_in_its_own_process(toll, monkeypatch):
+    monkeypatch.setattr(determinism, "CONDITIONS", determinism.CONDITIONS[:1])
+    save(OLD + REGISTER_ONCE)
+    Path("toll.py").write_text(Path("toll.py").read_text() + REGISTER_ONCE)
+    check_determinism(toll, [toll.expect.encode(1)], earlier={"old.zip": [toll.pay.encode()]})
 
 
 def test_a_switch_that_a_cluster_would_refuse_is_refused(toll):

@@ -178,6 +178,8 @@ def _opened(
     trust_prepared: bool,
     releases: Path | None,
     override: bool = False,
+    followed_overrides: Sequence[str] = (),
+    ignored_overrides: Sequence[str] = (),
     near: Path | None = None,
 ) -> Iterator["BackedUpState"]:
     from bft.common.proofs.epochs import load_epochs
@@ -201,7 +203,12 @@ def _opened(
                 archive=archive,
                 trust_prepared=trust_prepared,
                 near=near,
-                code=Code(folders=folders, override=override),
+                code=Code(
+                    folders=folders,
+                    override=override,
+                    followed_overrides=followed_overrides,
+                    ignored_overrides=ignored_overrides,
+                ),
                 progress=progress,
             )
             found = stack.enter_context(opening)
@@ -288,6 +295,15 @@ def _taken_on_trust(found: "BackedUpState") -> list[str]:
 @click.option(
     "--override", is_flag=True, help="Execute the batches of the last release in force with the installed code instead."
 )
+@click.option(
+    "--follow-override",
+    metavar="DIGEST",
+    multiple=True,
+    help="Accept that the replicas ran this release under an override, although the members have not approved it.",
+)
+@click.option(
+    "--ignore-override", metavar="DIGEST", multiple=True, help="Ignore the statements that replicas ran this release."
+)
 @click.pass_context
 def restore(
     context: click.Context,
@@ -304,6 +320,8 @@ def restore(
     threshold: int | None,
     anyway: bool,
     override: bool,
+    follow_override: tuple[str, ...],
+    ignore_override: tuple[str, ...],
     **plan: Any,
 ) -> None:
     """Create a new cluster in DIR that starts from the latest state that the backups prove.
@@ -354,6 +372,8 @@ def restore(
         trust_prepared=trust_prepared,
         releases=releases,
         override=override,
+        followed_overrides=follow_override,
+        ignored_overrides=ignore_override,
         near=directory,
     ) as found:
         if found.ends_in_doubt:

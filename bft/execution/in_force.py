@@ -113,6 +113,8 @@ class InForce:
         if self._pending_versions is not None:
             raise RefusalKind.UPGRADE_PENDING.error(versions=str(self._pending_versions))
         self._pending_versions = command.versions
+        if command.code != self.approved_code:  # a statement covers one release, even if the same code overrides both
+            self._running_since = self._position.seq
         self.records.put(SystemRecord.APPROVED_CODE, command.code.encode() or None)
 
     @property
@@ -190,7 +192,8 @@ class InForce:
         if self._store is None:
             self.may_execute = not self.versions.is_retired
             return
-        wanted = self.own.code_after(self._position.seq, self.approved_code if self.is_bound else "")
+        since = self.releases.in_force_since
+        wanted = self.own.code_after(self._position.seq, self.approved_code if self.is_bound else "", since)
         if wanted != self.running or self._load_error:
             self.running = wanted
             self._running_since = self._position.seq
@@ -201,7 +204,7 @@ class InForce:
                 self._load_error = str(error)
         self.obstacle = self._load_error or self._objection_to_running()
         self.may_execute = not (self.obstacle or self.versions.is_retired)
-        judged = (self.versions, self.approved_codes, self.running, self.obstacle)
+        judged = (self.versions, self.approved_codes, since, self.running, self.obstacle)
         if judged != self._judged:
             self._judged = judged
             self.on_release_change()
@@ -219,18 +222,22 @@ class InForce:
         """Return whether f + 1 replicas override with the installed release, and the operator has not decided here.
 
         A replica with a new disk knows of no override, and would diverge.  Only the installed release counts, because
-        a faulty primary can order the statements again just after a switch, and must not stop the others that way.
+        up to version 4 a faulty replica can repeat the statements after a switch, and must not stop the others.
         """
         overrides = self.releases.overrides
-        if not overrides or self.running == self.own.code or self.approved_code in self.own.overrides:
+        if not overrides or self.running == self.own.code or self._own_override:
             return False
         declaring = [key for key in self.replica_keys if overrides.get(key) == self.own.code]
         return bool(declaring) and len(declaring) >= Quorums.of(len(self.replica_keys)).weak
 
     @property
+    def _own_override(self) -> str:
+        return self.own.override_of(self.approved_code, self._position.seq, self.releases.in_force_since)
+
+    @property
     def is_overridden(self) -> bool:
         """Whether the operator has replaced the release in force."""
-        return self.is_bound and self.own.overrides.get(self.approved_code) == self.running != self.approved_code
+        return self.is_bound and self._own_override == self.running != self.approved_code
 
     def encoded_declarations(self, version: int) -> bytes:
         """Return the declarations of the running release for a version of the service, as JSON."""
@@ -243,7 +250,8 @@ class InForce:
         # The release in force is declared too, to take back an override that was cancelled or ordered after its end.
         is_lasting = self.is_overridden or self.running == self.approved_code
         if is_lasting and self.releases.overrides.get(key, self.approved_code) != self.running:
-            return Override(self.running, self._running_since).encode()
+            place = self.releases.next_place(key, self.approved_code, self.rules)
+            return Override(self.running, self._running_since, place).encode()
         # The release in force is its own successor if only the version of execution changes.
         for code in (self.approved_code, self.own.code):
             successor = self.releases.successor(code)
@@ -253,7 +261,7 @@ class InForce:
 
     def obstacle_to(self, successor: Successor) -> str:
         """Return why this replica is not ready for a successor that is installed or already in force, or ""."""
-        code, versions = successor.release
+        code, versions, _ = successor.release
         store = self._store
         if store is None:
             return "the service is built in"

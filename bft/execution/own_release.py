@@ -28,14 +28,23 @@ class OwnRelease(NamedTuple):
     objections: tuple[str, ...] = ()  # why it cannot be put in force
     overrides: Mapping[str, str] = MappingProxyType({})  # the release that runs instead of each replaced one
     override_ends: Mapping[str, Seq] = MappingProxyType({})  # the batch of the next switch, for those that it has ended
+    override_switches: Mapping[str, Seq] = MappingProxyType({})  # the `in_force_since` to which each one is tied
     inherited: Inherited = Inherited()
 
-    def code_after(self, seq: Seq, in_force: str) -> str:
+    def code_after(self, seq: Seq, in_force: str, in_force_since: Seq) -> str:
         """Return the release that executes the batch after `seq`.  `in_force` is "" if the state binds no release."""
         code = self.inherited.code if seq < self.inherited.until else in_force
-        if code in self.override_ends and seq >= self.override_ends[code]:
-            return code  # the members have put it in force again
-        return self.overrides.get(code, code) or self.code
+        return self.override_of(code, seq, in_force_since) or code or self.code
+
+    def override_of(self, code: str, seq: Seq, in_force_since: Seq) -> str:
+        """Return the release that the operator runs instead of `code` after batch `seq`, or "".
+
+        An override does not return when the members put the same release in force again.
+        """
+        has_ended = code in self.override_ends and seq >= self.override_ends[code]
+        if has_ended or self.override_switches.get(code, in_force_since) != in_force_since:
+            return ""
+        return self.overrides.get(code, "")
 
 
 class ReleaseStore(Protocol):

@@ -47,7 +47,12 @@ class ReleaseKeeper:
     def _with_note(self, own: OwnRelease) -> OwnRelease:
         note = self._note
         inherited = note.inherited or Inherited()
-        return own._replace(overrides=note.overrides, override_ends=note.override_ends, inherited=inherited)
+        return own._replace(
+            overrides=note.overrides,
+            override_ends=note.override_ends,
+            override_switches=note.override_switches,
+            inherited=inherited,
+        )
 
     def _check_declarations(self) -> None:
         declared = self._note.declared
@@ -82,7 +87,8 @@ class ReleaseKeeper:
     def _on_change(self) -> None:
         in_force = self._state.in_force
         seq = self._state.position.seq
-        self._note = self._note.after(seq, in_force.approved_codes if in_force.is_bound else ())
+        approved = in_force.approved_codes if in_force.is_bound else ()
+        self._note = self._note.after(seq, approved, in_force.releases.in_force_since)
         in_force.own = self._with_note(in_force.own)
         if not self._has_started:
             return

@@ -80,6 +80,7 @@ _ANSWERS: Final = {FetchBatches: "serve", FetchBodies: "serve", FetchState: "ser
 _CLAIMS: Final = frozenset({Status, ReplyStable, ViewChangeAck, StateChunk, Batches})
 _SLOPPY: Final = 0.2  # the fraction of incomplete certificates that are sent anyway
 _ALTERED: Final = 0.05  # the fraction of each move's messages that are altered
+_REPEATED: Final = 0.3  # the fraction of moves about readiness that repeat old statements
 _REPLICA_STATEMENTS: Final = (PrePrepare, Prepare, Commit, Checkpoint, ViewChange)
 
 
@@ -503,8 +504,11 @@ class Liar:
         return [ReplyStable(nonce, view, self._stable(), tuple(latest), tuple(changes[-1:]))]
 
     def _say_ready(self, target: Replica) -> list[Any]:
-        """Claim to be ready for a change of members, or to run a release."""
+        """Claim to be ready for a change of members, or to run a release, or repeat anybody's claims."""
         chance = self._random
+        earlier = [each for each in self._seen[Request] if each.message.kind is RequestKind.READY]
+        if earlier and chance.random() < _REPEATED:
+            return chance.choices(earlier, k=self._quorums.n)
         victim = self.hosts[target.id]
         in_force = victim.state.in_force
         signers = [self.hosts[replica] for replica in self._own if self.hosts[replica].up]
@@ -512,9 +516,10 @@ class Liar:
         if proposals and chance.random() < 0.5:
             return list(filter(None, [host.say_ready(proposals[0]) for host in signers]))
         code = in_force.own.code or "0" * CODE_DIGITS
+        places = [in_force.releases.next_place(host.key, code, in_force.rules) for host in signers]
         subjects: list[Override | Runs] = [
             *[successor.release for successor in in_force.releases.successors],
-            Override(code, target.last_executed),
+            *[Override(code, target.last_executed, place) for place in (None, *places)],
             Runs(code, in_force.versions),
         ]
         subject = chance.choice(subjects).encode()

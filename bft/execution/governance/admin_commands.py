@@ -336,7 +336,7 @@ class AdminCommands:
         if (command.code, command.versions) == (self._state.approved_code, self._state.versions):
             self._state.releases.withdraw_successors()
         else:
-            self._state.releases.approve(command, at)
+            self._state.releases.approve(command, at, self._state.rules)
 
     def _require_published(self, code: str) -> None:
         if not self._state.releases.has_published(code, in_force=self._state.approved_code):
@@ -367,14 +367,15 @@ class AdminCommands:
         state = self._state
         if not state.approved_code or state.is_upgrade_pending:
             return False
-        return state.releases.counts(statement, *self._member_keys.replicas, wall_ns, spans)
+        place = state.releases.next_place(statement.client, state.approved_code, state.rules)
+        return state.releases.counts(statement, *self._member_keys.replicas, wall_ns, spans, place=place)
 
     def _on_release_statement(self, statement: Request, at: BatchTime, spans: Spans) -> tuple[bytes, ...]:
         releases = self._state.releases
         replicas, quorum = self._member_keys.replicas
         subject = subject_of(statement)
         if isinstance(subject, Override):
-            releases.note_override(statement.client, subject.code, replicas=replicas)
+            releases.note_override(statement.client, subject, at.seq, replicas=replicas)
             return ()
         successor = next(each for each in releases.successors if each.release == subject)
         call = successor.roll_call(replicas, quorum).answered(statement, at, spans)
@@ -382,8 +383,9 @@ class AdminCommands:
             releases.note_answer(successor, call)
             return ()
         upgrade = UpgradeCommand(successor.release.versions, successor.release.code)
+        replaced = self._state.approved_code
         self._state.upgrade(upgrade)
-        releases.on_successor_in_force()
+        releases.on_successor_in_force(successor.release, at.seq, replaced=replaced)
         overtaken = [each for each in self.proposals if each.kind is CommandKind.RELEASE]
         self._void(overtaken, RefusalKind.VOID_AFTER_UPGRADE)
         change = upgrade.encode()

@@ -9,23 +9,30 @@ A replica executes each batch with the release in force.  A *successor* replaces
 
 After a halt, crash or hang, no approval can be executed.  An operator may then override the rule for a replica, which
 also announces that with a READY, so the journal shows every such correction.
+
+A faulty replica can have any statement that it has seen ordered again, later, or out of order.  Under
+`Rules.orders_statements`, each statement therefore names the batch that it follows, and counts nowhere else.
 """
 
 import struct
 from collections.abc import Mapping
 from hashlib import sha256
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self, TypeVar
 
 from bft.execution.governance.roll_call import BatchTime, RollCall, Spans, ready_statement
 from bft.execution.governance.versions import Versions, is_code_digest
 from bft.execution.state.store import SystemRecords
-from bft.execution.state.system_records import SystemRecord
+from bft.execution.state.system_records import SEQ, SystemRecord
 from bft.protocol.messagepack import pack, pack_strict, typed_reader, unpack_bounded
 from bft.protocol.messages import Request, Seq
 from bft.protocol.rules.limits import CODE_DIGITS, RELEASE_BYTES_MAX, RELEASE_FILES_MAX, SUCCESSORS_MAX
+from bft.protocol.rules.versions import Rules, nearest_rules
+
+T = TypeVar("T")
 
 _RUNS: Final = struct.Struct(">4s20sII")  # the same length as a proposal's digest, the subject of other READYs
 _AT_BATCH: Final = struct.Struct(">4s20sQ")
+_PLACE: Final = struct.Struct(">20sQ")
 _DIGEST_BYTES: Final = 32
 
 # --- the bytes
@@ -108,9 +115,18 @@ class Runs(NamedTuple):
 
     code: str
     versions: Versions
+    approved_at: Seq = 0  # the batch of the approval that it answers; 0 unless `Rules.orders_statements`
 
     def encode(self) -> bytes:
-        return _RUNS.pack(b"runs", bytes.fromhex(self.code), *self.versions)
+        head = _RUNS.pack(b"runs", bytes.fromhex(self.code), *self.versions)
+        return head + SEQ.pack(self.approved_at) if self.approved_at else head
+
+
+class Place(NamedTuple):
+    """The only point in a cluster's history at which a replica's statement about an override counts."""
+
+    replaces: str  # the release in force
+    after: Seq  # the batch of the switch to it, or of the replica's previous statement since then
 
 
 class Override(NamedTuple):
@@ -118,22 +134,34 @@ class Override(NamedTuple):
 
     code: str
     since: Seq
+    place: Place | None = None  # None unless `Rules.orders_statements`
 
     def encode(self) -> bytes:
-        return _AT_BATCH.pack(b"over", bytes.fromhex(self.code), self.since)
+        head = _AT_BATCH.pack(b"over", bytes.fromhex(self.code), self.since)
+        if self.place is None:
+            return head
+        return head + _PLACE.pack(bytes.fromhex(self.place.replaces), self.place.after)
 
 
 def subject_of(statement: Request) -> Runs | Override | None:
     """Return what a READY says about a release, or None if it is about something else.  The signer is not checked."""
-    subject = statement.operations[0]
-    if len(subject) != _RUNS.size or statement != ready_statement(statement.client, subject, statement.number):
+    subject = _decode_subject(statement.operations[0])
+    if subject is None or statement != ready_statement(statement.client, subject.encode(), statement.number):
         return None
-    if subject.startswith(b"runs"):
-        _, code, bft, service = _RUNS.unpack(subject)
-        return Runs(code.hex(), Versions(bft, service))
-    if subject.startswith(b"over"):
-        _, code, since = _AT_BATCH.unpack(subject)
-        return Override(code.hex(), since)
+    return subject
+
+
+def _decode_subject(subject: bytes) -> Runs | Override | None:
+    tail_bytes = len(subject) - _RUNS.size
+    if subject.startswith(b"runs") and tail_bytes in (0, SEQ.size):
+        _, code, bft, service = _RUNS.unpack_from(subject)
+        return Runs(code.hex(), Versions(bft, service), int.from_bytes(subject[_RUNS.size :]))
+    if subject.startswith(b"over") and tail_bytes in (0, _PLACE.size):
+        _, code, since = _AT_BATCH.unpack_from(subject)
+        if not tail_bytes:
+            return Override(code.hex(), since)
+        replaces, after = _PLACE.unpack_from(subject, _AT_BATCH.size)
+        return Override(code.hex(), since, Place(replaces.hex(), after))
     return None
 
 
@@ -160,6 +188,15 @@ class _Record(NamedTuple):
     is_published: bool = False  # the journal contains the release in force
     published: tuple[tuple[str, str], ...] = ()  # each member's latest other release, which it can propose
     overrides: tuple[tuple[bytes, str], ...] = ()  # by a replica's key: the latest, since the release took effect
+    in_force_since: Seq = 0  # the batch of the switch to the release in force
+    declared_at: tuple[tuple[bytes, Seq], ...] = ()  # the batch that recorded each of the overrides
+
+    def encode(self) -> bytes:
+        """Omit the batch numbers if there are none, which is always so without `Rules.orders_statements`."""
+        if self.in_force_since or self.declared_at or any(each.release.approved_at for each in self.successors):
+            return pack_strict(self)
+        successors = [((release.code, release.versions), *rest) for release, *rest in self.successors]
+        return pack_strict([successors, self.is_published, self.published, self.overrides])
 
 
 _read_record: Final = typed_reader(_Record)
@@ -179,7 +216,7 @@ class Releases:
 
     def _write(self, record: _Record) -> None:
         self._record = record
-        self._records.put(SystemRecord.RELEASES, pack_strict(record))
+        self._records.put(SystemRecord.RELEASES, record.encode())
 
     @property
     def successors(self) -> tuple[Successor, ...]:
@@ -194,6 +231,22 @@ class Releases:
     def overrides(self) -> dict[bytes, str]:
         """The releases that operators have allowed to execute without approval, by replica key."""
         return dict(self._record.overrides)
+
+    @property
+    def in_force_since(self) -> Seq:
+        """The batch of the last switch to another release under `Rules.orders_statements`, or 0."""
+        return self._record.in_force_since
+
+    @property
+    def declared_at(self) -> dict[bytes, Seq]:
+        """The batch that recorded each replica's override under `Rules.orders_statements`."""
+        return dict(self._record.declared_at)
+
+    def next_place(self, key: bytes, in_force: str, rules: Rules) -> Place | None:
+        """Return the place that this replica's next statement about an override must name."""
+        if not rules.orders_statements:
+            return None
+        return Place(in_force, self.declared_at.get(key, self.in_force_since))
 
     def successor(self, code: str) -> Successor | None:
         return next((each for each in self.successors if each.release.code == code), None)
@@ -211,10 +264,11 @@ class Releases:
             return self.is_published
         return self.successor(code) is not None or code in dict(self._record.published).values()
 
-    def approve(self, command: ReleaseCommand, at: BatchTime) -> None:
+    def approve(self, command: ReleaseCommand, at: BatchTime, rules: Rules) -> None:
         """Start a roll call of the replicas that have the release."""
         others = [each for each in self.successors if each.release.code != command.code]
-        new = Successor(Runs(command.code, command.versions), command.declarations_digest, (), at.clock_ns, at.wall_ns)
+        release = Runs(command.code, command.versions, at.seq if rules.orders_statements else 0)
+        new = Successor(release, command.declarations_digest, (), at.clock_ns, at.wall_ns)
         self._write(self._record._replace(successors=(*others, new)[-SUCCESSORS_MAX:]))
 
     def withdraw_successors(self) -> None:
@@ -230,21 +284,50 @@ class Releases:
         successors = [answered if each == successor else each for each in self.successors]
         self._write(self._record._replace(successors=tuple(successors)))
 
-    def note_override(self, key: bytes, code: str, *, replicas: tuple[bytes, ...]) -> None:
-        overrides = {each: known for each, known in self._record.overrides if each in replicas} | {key: code}
-        self._write(self._record._replace(overrides=tuple(sorted(overrides.items()))))
+    def note_override(self, key: bytes, override: Override, seq: Seq, *, replicas: tuple[bytes, ...]) -> None:
+        record = self._record._replace(overrides=_updated(self.overrides, key, override.code, replicas))
+        if override.place is not None:
+            record = record._replace(declared_at=_updated(self.declared_at, key, seq, replicas))
+        self._write(record)
 
-    def on_successor_in_force(self) -> None:
-        """Clear the successors after one took effect, because the others were approved to replace the old release."""
-        self._write(_Record(is_published=True, published=self._record.published))
+    def on_successor_in_force(self, successor: Runs, seq: Seq, *, replaced: str) -> None:
+        """Clear the successors after one took effect, because the others were approved to replace the old release.
 
-    def counts(self, statement: Request, replicas: tuple[bytes, ...], quorum: int, wall_ns: int, spans: Spans) -> bool:
-        """Return whether executing the READY would change the stored information."""
+        The new versions decide the form of the record.  Code that does not know them stops before the next checkpoint.
+        """
+        cleared = _Record(is_published=True, published=self._record.published)
+        if not nearest_rules(successor.versions.bft).orders_statements:
+            self._write(cleared)
+        elif successor.code == replaced:  # only the versions change, so the overrides continue
+            self._write(self._record._replace(successors=(), is_published=True))
+        else:
+            self._write(cleared._replace(in_force_since=seq))
+
+    def counts(
+        self,
+        statement: Request,
+        replicas: tuple[bytes, ...],
+        quorum: int,
+        wall_ns: int,
+        spans: Spans,
+        *,
+        place: Place | None,
+    ) -> bool:
+        """Return whether executing the READY would change the record.  `place` is the signer's `next_place`."""
         subject = subject_of(statement)
         if isinstance(subject, Override):
             is_recent = abs(statement.number - wall_ns) <= spans.age_ns_max
-            return is_recent and statement.client in replicas and self.overrides.get(statement.client) != subject.code
+            is_new = subject.place == place and self.overrides.get(statement.client) != subject.code
+            return is_recent and is_new and statement.client in replicas
         successor = None if subject is None else self.successor(subject.code)
         if not isinstance(subject, Runs) or successor is None or successor.release != subject:
             return False
         return successor.roll_call(replicas, quorum).counts(statement, wall_ns, spans)
+
+
+def _updated(
+    known: Mapping[bytes, T], key: bytes, value: T, replicas: tuple[bytes, ...]
+) -> tuple[tuple[bytes, T], ...]:
+    """Set one replica's value, and drop the values of replicas that have left."""
+    values = {each: known[each] for each in replicas if each in known} | {key: value}
+    return tuple(sorted(values.items()))

@@ -8,7 +8,6 @@ Older histories say less.  Under version 3 of execution, replicas of bft 0.3 ran
 restarted with it, beginning at their last checkpoint.
 """
 
-from collections import Counter
 from collections.abc import Sequence
 from enum import StrEnum
 from functools import cache, partial
@@ -20,7 +19,7 @@ from bft.common.releases.kept import find_by_digest
 from bft.common.releases.release import Release
 from bft.common.releases.search_path import RELEASE_PATH
 from bft.errors import ServiceError
-from bft.ops.journal.releases import ReleaseHistory, StatedReleases
+from bft.ops.journal.releases import Claim, ReleaseHistory, StatedReleases
 from bft.ops.releases import installed_release
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
@@ -40,6 +39,8 @@ class Code(NamedTuple):
     folders: Sequence[Path] = ()  #: searched for releases, in addition to BFT_RELEASE_PATH and the installed code
     override: bool = False  #: the installed release replaces the last release in force
     early_starts: Sequence[EarlyStart] = ()  #: a later entry takes precedence
+    followed_overrides: Sequence[str] = ()  #: a restore may keep the results of these unapproved releases
+    ignored_overrides: Sequence[str] = ()  #: the replicas did not run these releases, whatever their statements say
 
 
 class Standing(StrEnum):
@@ -96,7 +97,7 @@ class ReleaseChoice:
         announced = [EarlyStart(each.code, self._checkpoint_before(each.seq)) for each in history.switches]
         self._early_starts: Final = [*announced, *code.early_starts]
         self._could_start_until: Final[dict[str, Seq]] = {}  # by successor
-        self._last_override: tuple[str, StatedReleases] | None = None  # with the last state in which it was declared
+        self._initial: tuple[Seq, StatedReleases] | None = None  # the first batch, and the state before it
 
     def release_for(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> Release | None:
         """Return the release for batch `seq`.  Raises ServiceError if it is not on this machine.
@@ -123,27 +124,39 @@ class ReleaseChoice:
 
     def override_for(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> str:
         """Return the digest of the release with which f + 1 replicas overrode the one in force, or ""."""
-        declared = self._declared_override(seq, stated, config)
-        if declared or self._last_override is None or not stated.rules.switches_code:
-            return declared
-        # A new version of execution with the same release clears the declarations, but the override continues.
-        code, earlier = self._last_override
-        return code if earlier.in_force == stated.in_force and earlier.versions != stated.versions else ""
-
-    def _declared_override(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> str:
-        """Replicas can declare an override only after they have used it.  From then on, the state records it."""
-        counts = Counter([code for key, code in stated.overrides.items() if key in config.replica_keys])
+        stated_at: dict[str, list[Seq]] = {}
+        for key, claim in self._claims_for(seq, stated).items():
+            if key in config.replica_keys and claim.override.code not in self._code.ignored_overrides:
+                stated_at.setdefault(claim.override.code, []).append(claim.stated_at)
         weak = Quorums.of(len(config.replicas)).weak
-        corrections = self._history.corrections
+        # Later statements count only if they stood at the same time.  Otherwise a faulty replica could rewrite old
+        # batches by joining an override that a single operator gave up long ago.
+        joint = {each.code for each in self._history.corrections if each.since < seq}
+        ranked = []
+        for code, batches in stated_at.items():
+            batches.sort()
+            if len(batches) >= weak and (batches[weak - 1] < seq or code in joint):
+                ranked.append((batches[-weak], code != stated.in_force, code))
+        # The most recent decision wins.  It is dated by its last f + 1 statements, so faulty replicas cannot renew it.
+        _, is_override, code = max(ranked, default=(0, False, ""))
+        return code if is_override else ""
+
+    def _claims_for(self, seq: Seq, stated: StatedReleases) -> dict[bytes, Claim]:
+        """Return each replica's last statement about the code of batch `seq`, which may be in a later batch."""
+        found = self._history.claims_about(seq)
+        if stated.rules.orders_statements:
+            later = {key: each for key, each in found if each.stated_at >= seq and stated.precedes(key, each.override)}
+            return stated.claims | later
+        # These versions also record repeated statements, so the state is used only for the time before the first batch.
+        first, initial = self._initial or (seq, stated)
         switched_at = self._last_switch(stated)
-        if switched_at and stated.rules.switches_code:
-            # A faulty primary can order the statements about the previous release again, and the state records them.
-            corrections = [each for each in corrections if each.since >= switched_at]
-            counts = Counter({each.code: counts[each.code] for each in corrections})
-        for correction in reversed(corrections):
-            if correction.since < seq and (seq <= correction.stated_at or counts[correction.code] >= weak):
-                return correction.code
-        return next((code for code, count in counts.most_common(1) if count >= weak), "")
+        claims = {} if switched_at else initial.claims
+        for key, claim in found:
+            # An override of bft 0.3 began at the replica's checkpoint, even if a switch followed that.
+            began = claim.override.since if stated.rules.switches_code else claim.stated_at - 1
+            if claim.stated_at >= first and began >= switched_at:
+                claims[key] = claim
+        return claims
 
     def _last_switch(self, stated: StatedReleases) -> Seq:
         """Return the last executed batch under another release, or 0 if there was none."""
@@ -180,10 +193,8 @@ class ReleaseChoice:
 
     def note(self, seq: Seq, stated: StatedReleases, config: ClusterConfig, release: Release) -> None:
         """Record which code executes a batch."""
-        if declared := self._declared_override(seq, stated, config):
-            self._last_override = declared, stated
-        elif not self.override_for(seq, stated, config):
-            self._last_override = None
+        self._initial = self._initial or (seq, stated)
+        self.note_approvals(stated)
         if not stated.rules.switches_code:
             self._could_start_until.update(dict.fromkeys(stated.pending, seq))
         code = release.digest or release.source_digest
@@ -194,6 +205,25 @@ class ReleaseChoice:
         else:
             self.periods.append(ReleasePeriod(seq, seq, stated.in_force, code, standing))
 
+    def note_approvals(self, stated: StatedReleases) -> None:
+        """Mark the earlier overrides that this state approves.  The replicas' statements do not prove an approval."""
+        for index, period in enumerate(self.periods):
+            if period.standing is Standing.OVERRIDE and period.code in (stated.in_force, *stated.pending):
+                self.periods[index] = period._replace(standing=Standing.CORRECTION)
+
+    def require_consent(self) -> None:
+        """Raise ServiceError if a batch ran an override that neither the members nor the caller have accepted."""
+        accepted = set(self._code.followed_overrides)
+        if self._code.override and self._installed is not None:
+            accepted.add(self._installed.digest)
+        for period in self.periods:
+            if period.standing is Standing.OVERRIDE and period.code not in accepted:
+                raise ServiceError(
+                    f"nothing was restored: replicas state that an unapproved release executed batches {period.first} "
+                    f"to {period.last}; if their operators confirm that, pass --follow-override {period.code}, and "
+                    f"otherwise --ignore-override {period.code}"
+                )
+
     def _standing(self, seq: Seq, stated: StatedReleases, config: ClusterConfig, release: Release) -> Standing:
         history = self._history
         code = release.digest or release.source_digest
@@ -202,7 +232,6 @@ class ReleaseChoice:
         if stated.in_force == code:
             return Standing.IN_FORCE
         if code == self.override_for(seq, stated, config) or self._is_replaced(seq, stated):
-            approvals = [history.last_approved_at.get(code, 0)]
-            approvals += [switch.seq for switch in history.switches if switch.code == code]
-            return Standing.CORRECTION if code in stated.pending or max(approvals) >= seq else Standing.OVERRIDE
+            is_approved = code in stated.pending or history.last_approved_at.get(code, 0) >= seq
+            return Standing.CORRECTION if is_approved else Standing.OVERRIDE
         return Standing.APPROVED if code in history.approved_at or code in stated.pending else Standing.UNAPPROVED

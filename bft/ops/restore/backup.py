@@ -312,6 +312,7 @@ def _last_before(time: datetime, archive: Archive | None) -> Seq:
 
 def restore_alone(old: BackedUpState, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
     """Create a single-member cluster whose initial state is the result of `open_backups`.  Raises BftError."""
+    old.choice.require_consent()
     return new_cluster.create_cluster(directory, plan, _beginning_with(old, terms, Inputs(time.time_ns())))
 
 
@@ -324,6 +325,7 @@ def restore_together(
     card, and all members must pass the same `revocations`: the lists of the CAs that have revoked certificates since
     the backup.  See `new_cluster.found` for the other arguments.  Raises BftError.
     """
+    old.choice.require_consent()
     used = {key for config in old.epochs.configs for key in config.replica_keys}
     retired = old.epochs.current.retired_keys | old.old.retired_keys
     for card in cards:

@@ -150,6 +150,8 @@ def replay(
         raise VerificationFailed(
             "none of the backups contains a state or the cluster's first batch; add another replica's backup"
         )
+    if choice.periods:
+        choice.note_approvals(StatedReleases.read(snapshot, epochs.current))
     stored = [each for each in chosen.values() if each.seq <= seq and not any(each.seq in part for part in kept)]
     signers = () if base is None else tuple([vote.message.replica for vote in base.certificate.checkpoints])
     retired = {each for batch in stored for each in epochs.retired(batch.config, batch.signers)}

@@ -267,8 +267,9 @@ def override_all(
     All of them replace the same release, including a lagging replica that has not reached it yet.
     """
     replaced = reported_in_force(earlier) or last_in_force(cluster)
-    for replica in replicas:
-        override(cluster.replica(replica), release.digest, replaced=replaced)
+    directories = [cluster.replica(replica) for replica in replicas]
+    for directory in directories:
+        override(directory, release.digest, replaced=replaced, others=directories)
     report(override_note(release))
 
 

@@ -23,6 +23,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     switches_code: bool  # no replica runs a successor before it is in force, so it may behave differently
     names_subscribers: bool  # `ctx.user` is set in `may_subscribe`
     closes_sessions: bool  # a session that its client has closed is evicted before any live one
+    orders_statements: bool  # a replica's statement about a release names its place in the history
 
 
 _VERSION_3: Final = Rules(
@@ -32,9 +33,10 @@ _VERSION_3: Final = Rules(
     switches_code=False,
     names_subscribers=False,
     closes_sessions=False,
+    orders_statements=False,
 )
 _VERSION_4: Final = replace(_VERSION_3, switches_code=True, names_subscribers=True)
-_VERSION_5: Final = replace(_VERSION_4, closes_sessions=True)
+_VERSION_5: Final = replace(_VERSION_4, closes_sessions=True, orders_statements=True)
 
 RULES: Final = MappingProxyType(
     {

@@ -5,6 +5,7 @@ together with the operator's overrides.  It also contains the declarations in fo
 is refused at the start.  Without the note, a replica executes with the release in force.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -44,11 +45,13 @@ class ReleaseNote(Struct, frozen=True):
 
     seq: Seq = 0  # the last executed batch
     approved: tuple[str, ...] = ()  # the release in force and its successors; none if the cluster binds no release
+    in_force_since: Seq = 0  # see `Releases.in_force_since`
     declared: Declared | None = None
     replaced: tuple[str, ...] = ()  # the earlier releases that may have been in force since the saved checkpoint
     switched_at: Seq = 0  # a batch after which none of them has been in force
     overrides: dict[str, str] = {}  # the release that the operator runs instead of each of these
     override_ends: dict[str, Seq] = {}  # the batch of the next switch, for the overrides that it has ended
+    override_switches: dict[str, Seq] = {}  # the `in_force_since` to which each override is tied, once it is known
     inherited: Inherited | None = None  # None in a note of 0.3 or earlier
     override: str = ""  # the override of the release in force, in the form that 0.3 reads and writes
     is_from_0_2: bool = False  # only 0.4 reads it, after a rollback, and would take its absence for true
@@ -79,35 +82,60 @@ class ReleaseNote(Struct, frozen=True):
         code = installed if installed in self.approved else self.approved[0]
         return replace(self, inherited=Inherited(code, self.seq))
 
-    def after(self, seq: Seq, approved: tuple[str, ...]) -> "ReleaseNote":
+    def after(self, seq: Seq, approved: tuple[str, ...], in_force_since: Seq = 0) -> "ReleaseNote":
         """Return the note for the state after batch `seq`.  A replay of earlier batches changes nothing."""
         if seq < self.seq:
             return self
-        note = replace(self, seq=seq, approved=approved)
+        note = replace(self, seq=seq, approved=approved, in_force_since=in_force_since)
+        if seq:  # a new disk begins with the founding state, whichever release is in force
+            note = note.tied()
+        if in_force_since != self.in_force_since:
+            note = replace(note, switched_at=seq)
         if not self.approved and approved and seq:
             return replace(note, inherited=Inherited(approved[0], seq))
         if self.approved and approved[:1] != self.approved[:1]:
             old = self.approved[0]
             note = replace(note, replaced=(*self.replaced, old), switched_at=seq)
-            if old in self.overrides and seq:  # at 0, a restored state only replaces the one of the founding
+            # At 0, a restored state only replaces the one of the founding.
+            if seq and old in self.overrides and self.override_switches.get(old, 0) <= self.in_force_since:
                 note = replace(note, override_ends={old: seq} | self.override_ends)
         return note
 
+    def tied(self) -> "ReleaseNote":
+        """Tie an override of the release in force to the last switch, unless it already has one."""
+        current = {code: self.in_force_since for code in self.approved[:1] if code in self.overrides}
+        return replace(self, override_switches=current | self.override_switches)
+
+    def _has_ended(self, replaced: str) -> bool:
+        switch = self.override_switches.get(replaced, self.in_force_since)
+        if switch != self.in_force_since:
+            return switch < self.in_force_since
+        return replaced in self.override_ends or (replaced in self.replaced and replaced not in self.approved[:1])
+
     def once_saved(self, checkpoint: Seq) -> "ReleaseNote":
         """Return the note without the releases and overrides that a start from this checkpoint does not need."""
-        note = self
+        note = self.tied() if checkpoint else self
         if self.inherited is not None and checkpoint >= self.inherited.until:
             note = replace(note, inherited=Inherited())
         if checkpoint >= self.switched_at:
-            ended = (set(self.replaced) - set(self.approved[:1])) | set(self.override_ends)
-            overrides = {code: other for code, other in self.overrides.items() if code not in ended}
-            note = replace(note, replaced=(), overrides=overrides, override_ends={})
+            overrides = {code: other for code, other in self.overrides.items() if not self._has_ended(code)}
+            switches = {code: seq for code, seq in note.override_switches.items() if code in overrides}
+            note = replace(note, replaced=(), overrides=overrides, override_ends={}, override_switches=switches)
         return note
 
-    def overriding(self, replaced: str, code: str) -> "ReleaseNote":
-        """Return the note with `code` running instead of `replaced`.  They are the same to cancel an override."""
+    def overriding(self, replaced: str, code: str, others: Iterable["ReleaseNote"] = ()) -> "ReleaseNote":
+        """Return the note with `code` running instead of `replaced`.  They are the same to cancel an override.
+
+        The override is tied to the latest switch in this note or in those of the operator's other replicas.  If that
+        switch was to another release, it is tied to the next switch to `replaced` that the replica sees.
+        """
         ends = {each: seq for each, seq in self.override_ends.items() if each != replaced}
-        return replace(self, overrides=self.overrides | {replaced: code}, override_ends=ends)
+        switches = {each: seq for each, seq in self.override_switches.items() if each != replaced}
+        latest = max([self, *others], key=lambda note: note.seq)
+        if replaced in latest.approved[:1]:
+            switches[replaced] = latest.in_force_since
+        overrides = self.overrides | {replaced: code}
+        return replace(self, overrides=overrides, override_ends=ends, override_switches=switches)
 
     @classmethod
     def read(cls, data: Path) -> "ReleaseNote":

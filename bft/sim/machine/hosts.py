@@ -336,8 +336,9 @@ class Host:
         self._later(PROBE_INTERVAL_NS, self._probe)
 
     def _note_releases(self) -> None:
-        state = self.state
-        self.disk.release_note = self.disk.release_note.after(state.position.seq, state.in_force.approved_codes)
+        in_force = self.state.in_force
+        since = in_force.releases.in_force_since
+        self.disk.release_note = self.disk.release_note.after(self.state.position.seq, in_force.approved_codes, since)
 
     def crash(self, *, loses_machine: bool = False) -> None:
         """Kill the process, losing its connections and any unsynced WAL records.

@@ -7,15 +7,13 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
-from bft.common.codec.signer import KeySigner
 from bft.common.proofs.changes import MemberChange
 from bft.execution.governance.pending_commands import CommandKind, encode_decision
 from bft.execution.governance.releases import Override, Runs
-from bft.execution.governance.roll_call import ready_statement
 from bft.execution.governance.versions import Versions
 from bft.ops.releases import command_for
 from bft.protocol.contract.canonical import WITH_OFFSET
-from bft.protocol.messages import RequestKind
+from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.rules.limits import CALL_DEPTH_MAX
 from bft.protocol.rules.prices import SMALL
 from bft.protocol.rules.versions import NEWEST
@@ -28,7 +26,8 @@ from tests.campaigns.fuzz.readers import TableReader, check_round_trip
 from tests.campaigns.fuzz.replicas import Replicas
 from tests.campaigns.fuzz.services import RELEASES, Plan, TablePlan
 from tests.campaigns.fuzz.shapes import VERSIONS, Fixed, Integer, damaged
-from tests.unit.execution.governance.consortium import card, code, key_of
+from tests.unit.execution.governance.consortium import card, code
+from tests.unit.execution.governance.statements import signed_statement
 
 CLIENTS: Final = ("north/ada", "north/portal", "south/bob", "east/eve")
 _WRITER: Final = "west/wim"  # has a tenant of its own
@@ -81,6 +80,7 @@ class Run:
         self._approved: Runs | None = None
         self._liar = "r3"  # the key of west's replica
         self._lie = chance.choice(VERSIONS)
+        self._statements: list[Authenticated[Request]] = []  # of this epoch
         self._timers = 0
         self._failing_seconds = chance.choice([[0], [0, 5, 60]])  # failures hide the order of the timers
         # Each run leaves some kinds of calls out, to go deeper with the others.
@@ -134,6 +134,7 @@ class Run:
             self._settle: 0.7,
             self._ask_for_too_much: 0.3,
             self._claim_override: 1,
+            self._repeat_statements: 1,
             self._replace_replica: 0.4,
             self._restore: 0.2,
         }
@@ -395,7 +396,7 @@ class Run:
             self._add_rows()
             for key in ("r0", "r0", "stranger", "r1", "r2"):
                 require(self._versions == before, "a release needs a quorum", key)
-                self._state(key, self._approved.encode())
+                self._state(key, self._approved)
             require(self._versions == self._approved.versions, "a release takes effect", self._approved)
             self._approved = None
             self._seen["switches"] += 1
@@ -409,24 +410,29 @@ class Run:
             replicas.call("north/admin", encode_decision("publish", files.encode()), kind=RequestKind.PROPOSAL)
             command = command_for(files, self.plan.classes[release], versions)
             require(code(replicas.agree(CommandKind.RELEASE, command.encode())) == "", "approval", versions)
-            self._approved = Runs(files.digest, versions)
+            self._approved = replicas.state.in_force.releases.successors[-1].release
 
-    def _state(self, label: str, subject: bytes) -> None:
+    def _state(self, label: str, subject: Runs | Override) -> None:
         replicas = self._replicas
-        key = key_of(label)
-        statement = ready_statement(key.public.raw, subject, replicas.now_ns + replicas.lead_ns)
-        replicas.execute(KeySigner(key, replicas.config.domain).sign(statement))
+        statement = signed_statement(replicas, label, subject, replicas.now_ns + replicas.lead_ns)
+        self._statements.append(statement)
+        replicas.execute(statement)
 
     def _claim_override(self) -> None:
-        self._state(self._liar, Override(self.plan.releases[self._lie].digest, 0).encode())
+        self._state(self._liar, Override(self.plan.releases[self._lie].digest, 0))
+
+    def _repeat_statements(self) -> None:
+        self._replicas.execute(*self._chance.sample(self._statements, len(self._statements)))
 
     def _replace_replica(self) -> None:
         if not self._replicas.is_restored and self._liar != "r7":
             self._liar = f"r{int(self._liar[1]) + 1}"
             self._replicas.begin_epoch(MemberChange(3, card=card("west", self._liar)), by="west")
+            self._statements.clear()
 
     def _restore(self) -> None:
         self._replicas.restore()
+        self._statements.clear()
         self._model.now_ns = self._replicas.executor.wall_ns  # the date forgets any jump before the last batch
         self._approved = None
         self._replicas.execute()

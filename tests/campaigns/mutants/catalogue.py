@@ -3106,7 +3106,7 @@ MUTANTS = (
     Mutant(
         "release: anybody can state an override",
         "bft/execution/governance/releases.py",
-        "statement.client in replicas and ",
+        " and statement.client in replicas",
         "",
     ),
     Mutant(

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.policy import Rule
-from bft.execution.governance.releases import Override, ReleaseCommand, Runs, digest_of, encode_files
+from bft.execution.governance.releases import Override, ReleaseCommand, digest_of, encode_files
 from bft.execution.governance.roll_call import ready_statement
 from bft.execution.governance.versions import Versions
 from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE, WITH_OFFSET
@@ -227,7 +227,9 @@ def _release(script: Transcript) -> None:
         script.step("a release is published", script.decide("admin", "publish", encode_files(files)))
     _approve(script, _SECOND_FILES, 2)
     _approve(script, _FIRST_FILES, 1)  # withdraws the successor
-    script.step("an override", _ready(script, "bob", Override(digest_of(_SECOND_FILES), 7).encode()))
+    in_force = script.state.in_force
+    place = in_force.releases.next_place(KEYS["bob"].public.raw, in_force.approved_code, in_force.rules)
+    script.step("an override", _ready(script, "bob", Override(digest_of(_SECOND_FILES), 7, place).encode()))
     _approve(script, _SECOND_FILES, 2)
     _use_parcels(script, "the successor")
 
@@ -246,8 +248,9 @@ def _ready(script: Transcript, replica: str, subject: bytes) -> Request:
 def _switch_to(script: Transcript, version: int) -> None:
     versions = Versions(script.state.in_force.versions.bft, version)
     _approve(script, _SECOND_FILES, version)
+    (successor,) = script.state.in_force.releases.successors
     for replica in ("ada", "eve", "bob"):  # eve is not a replica
-        script.step("a roll call", _ready(script, replica, Runs(digest_of(_SECOND_FILES), versions).encode()))
+        script.step("a roll call", _ready(script, replica, successor.release.encode()))
     assert script.state.in_force.versions == versions
 
 

@@ -6,11 +6,11 @@ from bft import kv
 from bft.common.releases.kept import keep, kept_at
 from bft.common.releases.release import Release
 from bft.errors import ExitCode
-from bft.execution.governance.releases import Override
+from bft.execution.governance.releases import Override, Place
 from bft.execution.governance.versions import Versions
 from bft.execution.state.tree_keys import application_key
 from bft.ops.journal.release_choice import Code, ReleaseChoice, Standing
-from bft.ops.journal.releases import Correction, ReleaseHistory, StatedReleases
+from bft.ops.journal.releases import Claim, Correction, ReleaseHistory, StatedReleases
 from bft.ops.restore.backup import open_backups
 from bft.protocol.rules.versions import NEWEST
 from tests.unit.ops.journaled import bft
@@ -19,11 +19,12 @@ from tests.unit.replica.storage.certified_batches import CONFIG
 
 FIX = Release.of_files("shop", {b"": b"corrected"})
 OVERRIDE = Correction(FIX.digest, since=500, stated_at=510)
+CLAIMS = {key: [Claim(Override(FIX.digest, 500, Place("a" * 40, 0)), 510)] for key in CONFIG.replica_keys[:2]}
 FIRST, SECOND, THIRD = till("1"), till("100"), till("10_000")
 
 
 def stated_by(*keys: bytes) -> StatedReleases:
-    return StatedReleases(Versions(NEWEST, 1), "a" * 40, (), dict.fromkeys(keys, FIX.digest))
+    return StatedReleases(Versions(NEWEST, 1), "a" * 40, (), dict.fromkeys(keys, FIX.digest), {}, 0)
 
 
 @pytest.mark.parametrize(
@@ -31,14 +32,17 @@ def stated_by(*keys: bytes) -> StatedReleases:
     [(500, 0, False), (501, 0, True), (511, 2, True), (511, 1, False), (9000, 0, False)],
 )
 def test_an_override_applies_before_and_while_the_state_records_it(seq, stating, is_covered):
-    choice = ReleaseChoice(CONFIG, Code(), ReleaseHistory(corrections=[OVERRIDE]))
+    choice = ReleaseChoice(CONFIG, Code(), ReleaseHistory(corrections=[OVERRIDE], claims=CLAIMS))
     assert (choice.override_for(seq, stated_by(*CONFIG.replica_keys[:stating]), CONFIG) == FIX.digest) == is_covered
 
 
 @pytest.mark.parametrize(("approved_at", "standing"), [(100, Standing.OVERRIDE), (600, Standing.CORRECTION)])
 def test_an_override_counts_as_a_correction_only_if_approved_afterwards(approved_at, standing):
     history = ReleaseHistory(
-        approved_at={FIX.digest: approved_at}, last_approved_at={FIX.digest: approved_at}, corrections=[OVERRIDE]
+        approved_at={FIX.digest: approved_at},
+        last_approved_at={FIX.digest: approved_at},
+        corrections=[OVERRIDE],
+        claims=CLAIMS,
     )
     choice = ReleaseChoice(CONFIG, Code(), history)
     choice.note(501, stated_by(), CONFIG, FIX)
@@ -46,15 +50,16 @@ def test_an_override_counts_as_a_correction_only_if_approved_afterwards(approved
 
 
 def test_replicas_that_have_left_do_not_prolong_an_override():
-    choice = ReleaseChoice(CONFIG, Code(), ReleaseHistory(corrections=[OVERRIDE]))
+    choice = ReleaseChoice(CONFIG, Code(), ReleaseHistory(corrections=[OVERRIDE], claims=CLAIMS))
     assert choice.override_for(9000, stated_by(CONFIG.replica_keys[0], b"left"), CONFIG) == ""
 
 
 def test_an_override_outlasts_a_new_version_of_execution_but_not_a_new_release():
     choice = ReleaseChoice(CONFIG, Code(), ReleaseHistory())
     choice.note(1, stated_by(*CONFIG.replica_keys)._replace(versions=Versions(3, 1)), CONFIG, FIX)
-    assert choice.override_for(2, stated_by(), CONFIG) == FIX.digest
-    assert choice.override_for(2, stated_by()._replace(in_force="b" * 40), CONFIG) == ""
+    upgraded = stated_by()._replace(versions=Versions(4, 1))
+    assert choice.override_for(2, upgraded, CONFIG) == FIX.digest
+    assert choice.override_for(2, upgraded._replace(in_force="b" * 40), CONFIG) == ""
 
 
 # --- whole histories
@@ -66,8 +71,8 @@ def restored_total(cluster: Till, checkpoint: int = 8, *, override: bool = False
         return int(found.snapshot.get(application_key(b"totals/a")) or b"0")
 
 
-def switched(directory) -> Till:
-    cluster = Till(directory, FIRST)
+def switched(directory, execution: int = NEWEST) -> Till:
+    cluster = Till(directory, FIRST, execution)
     cluster.add()
     cluster.approve_release(SECOND)
     cluster.add()
@@ -83,8 +88,8 @@ def test_a_restore_switches_the_code_where_the_replicas_did(tmp_path):
 
 @pytest.mark.parametrize(("is_stale", "total"), [(True, 20_200), (False, 10_102)])
 def test_only_an_override_that_began_after_the_switch_replaces_the_successor(tmp_path, is_stale, total):
-    """Stale statements are about the two calls before the switch."""
-    cluster = switched(tmp_path)
+    """Stale statements are about the two calls before the switch.  In version 4, only their beginning shows that."""
+    cluster = switched(tmp_path, 4)
     keep(tmp_path, THIRD)
     since = 8 if is_stale else cluster.executor.last_executed
     cluster.say(Override(THIRD.digest, since), "r0", "r1")

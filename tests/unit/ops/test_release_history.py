@@ -20,13 +20,14 @@ REPLACED = replace(CONFIG, replicas=(*CONFIG.replicas[:3], replace(CONFIG.replic
 def history(
     *statements: tuple[ClusterConfig, int, Override | Runs], founding: ClusterConfig = CONFIG, time_ns: int = 0
 ) -> ReleaseHistory:
-    """Read an archive that has one batch for each statement, given with its epoch and its replica."""
+    """Read an archive of version 4 that has one batch for each statement, given with its epoch and its replica."""
     batches = []
     for seq, (config, replica, subject) in enumerate(statements, FIRST):
         request = SimpleNamespace(message=ready_statement(config.replica_keys[replica], subject.encode(), seq))
         batches.append(
             SimpleNamespace(entry=SimpleNamespace(seq=seq), batch=SimpleNamespace(requests=[request], time_ns=time_ns))
         )
+    founding = replace(founding, versions=Versions(4, 1))
     epochs = SimpleNamespace(current=founding, configs=[founding], config_at=lambda seq: statements[seq - FIRST][0])
     kept = range(FIRST, FIRST + len(batches))
     archive: Any = SimpleNamespace(epochs=epochs, ranges=[kept], size=kept.stop - 1, read=lambda *_: batches)

@@ -3,18 +3,16 @@
 from decimal import localcontext
 from pathlib import Path
 
-from bft.common.codec.signer import KeySigner
 from bft.common.releases.importer import loaded
 from bft.common.releases.kept import keep
 from bft.common.releases.release import Release
 from bft.execution.governance.pending_commands import CommandKind, encode_decision
 from bft.execution.governance.releases import Override, ReleaseCommand, Runs
-from bft.execution.governance.roll_call import ready_statement
 from bft.execution.governance.versions import Versions
-from bft.protocol.messages import RequestKind
+from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.rules.versions import NEWEST
 from bft.service import StateMachine
-from tests.unit.execution.governance.consortium import key_of
+from tests.unit.execution.governance.statements import say
 from tests.unit.ops.journaled import Journaled, of_service, typed
 
 _SERVICE = "till:Till"
@@ -85,18 +83,19 @@ class Till(Journaled):
         keep(self.directory, release)
         self.state.in_force.use_service(_instance(release))
 
-    def approve_release(self, release: Release) -> None:
+    def approve_release(self, release: Release, versions: Versions | None = None) -> None:
         keep(self.directory, release)
         self.call("north/admin", encode_decision("publish", release.encode()), kind=RequestKind.PROPOSAL)
-        self.agree(CommandKind.RELEASE, ReleaseCommand(self.config.versions, release.digest, bytes(32), b"").encode())
+        command = ReleaseCommand(versions or self.state.in_force.versions, release.digest, bytes(32), b"")
+        self.agree(CommandKind.RELEASE, command.encode())
 
-    def announce(self, release: Release) -> None:
-        self.say(Runs(release.digest, self.config.versions), "r0", "r1", "r2")
+    def announce(self, release: Release) -> list[Authenticated[Request]]:
+        successor = self.state.in_force.releases.successor(release.digest)
+        assert successor is not None
+        return self.say(successor.release, "r0", "r1", "r2")
 
-    def say(self, subject: Runs | Override, *replicas: str) -> None:
-        for key in map(key_of, replicas):
-            statement = ready_statement(key.public.raw, subject.encode(), self.now_ns)
-            self.execute(KeySigner(key, self.config.domain).sign(statement))
+    def say(self, subject: Runs | Override, *replicas: str) -> list[Authenticated[Request]]:
+        return say(self, subject, *replicas)
 
     def backed_up(self, checkpoint: int) -> Path:
         return self.backup(self.directory / "backup", checkpoint, until=self.seq)

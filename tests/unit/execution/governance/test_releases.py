@@ -6,11 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.common.codec.signer import KeySigner
 from bft.common.releases.release import Release
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
-from bft.execution.governance.releases import Override, ReleaseCommand, Runs, decode_files, encode_files
-from bft.execution.governance.roll_call import ready_statement
+from bft.execution.governance.releases import Override, Place, ReleaseCommand, Runs, decode_files, encode_files
 from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.execution.own_release import Inherited, OwnRelease
 from bft.execution.replicated_state import ReplicatedState
@@ -23,12 +21,14 @@ from bft.protocol.rules.limits import SUCCESSORS_MAX
 from bft.protocol.rules.versions import NEWEST
 from bft.service import Context, Service, operation
 from bft.sim.machine.releases import SimulatedReleases
+from tests.helpers.checkpoints import blocks_at
 from tests.unit.execution.governance.consortium import FOUR, GovernedCluster, code, founded, key_of
+from tests.unit.execution.governance.statements import placed, say, signed_statement
 from tests.unit.ops.journaled import Journaled, shown
 
 OLD, NEW, OTHER = [Release.of_files("shop", {b"": source}) for source in (b"old", b"new", b"other")]
 NOW, NEXT = Versions(NEWEST, 1), Versions(NEWEST, 2)
-RUNS_NEW = Runs(NEW.digest, NEXT).encode()
+RUNS_NEW = Runs(NEW.digest, NEXT)
 
 
 class Shop(Service):
@@ -86,10 +86,14 @@ def approve(
         cluster.approve(member, proposal)
 
 
-def say(cluster: GovernedCluster, subject: bytes, *keys: str, age_ns: int = 0) -> None:
-    for name in keys:
-        statement = ready_statement(key_of(name).public.raw, subject, cluster.now_ns - age_ns)
-        cluster.execute(KeySigner(key_of(name), cluster.config.domain).sign(statement))
+def switch(cluster: GovernedCluster, release: Release, versions: Versions = NOW) -> None:
+    approve(cluster, release, command_for(release, Shop, versions))
+    say(cluster, Runs(release.digest, versions), "r0", "r1", "r2")
+    assert in_force(cluster) == (release.digest, versions)
+
+
+def declared(cluster: GovernedCluster) -> list[str]:
+    return list(cluster.state.in_force.releases.overrides.values())
 
 
 def in_force(cluster: GovernedCluster) -> tuple[str, Versions]:
@@ -105,12 +109,12 @@ def test_an_approved_release_takes_effect_once_a_quorum_runs_it():
     assert (in_force(cluster), cluster.executor.may_execute) == ((NEW.digest, NEXT), False)
 
 
-@pytest.mark.parametrize(("before", "after"), [(3, 3), (3, 4), (4, 4)])
+@pytest.mark.parametrize(("before", "after"), [(3, 3), (3, 4), (4, 4), (4, 5), (5, 5)])
 def test_release_activation_is_audited_and_journaled(tmp_path, before, after):
     cluster = Journaled(founded(*FOUR, threshold=3), Shop)
     cluster.state.set_initial_versions(Versions(before, 1), OLD.digest)
     versions = Versions(after, 2)
-    runs = Runs(NEW.digest, versions).encode()
+    runs = Runs(NEW.digest, versions)
     approve(cluster, NEW, command_for(NEW, Shop, versions))
     cluster.call("north/alice", UpgradeCommand(versions, OTHER.digest).encode(), kind=RequestKind.READY)
     say(cluster, runs, "r0", "r0", "stranger", "r1", "r2")
@@ -137,7 +141,7 @@ def test_a_replica_is_ready_for_the_installed_release_only_after_its_approval():
     approve(cluster, NEW, members=2)
     assert statement_of(cluster) is None
     approve(cluster, NEW)
-    assert statement_of(cluster) == RUNS_NEW
+    assert statement_of(cluster) == placed(cluster, "r0", RUNS_NEW)
 
 
 def test_a_replica_with_only_the_successor_neither_executes_nor_is_ready():
@@ -177,33 +181,32 @@ def test_an_override_runs_only_while_the_release_that_it_names_is_in_force():
     approve(cluster, NEW)
     assert (executing(cluster), statement_of(cluster)) == (OldShop, None)
     say(cluster, RUNS_NEW, "r1", "r2", "r3")
-    declared = Override(OTHER.digest, cluster.executor.last_executed).encode()
+    declared = placed(cluster, "r0", Override(OTHER.digest, cluster.executor.last_executed))
     assert (executing(cluster), statement_of(cluster)) == (OtherShop, declared)
 
 
 def test_a_replica_waits_for_its_operator_once_more_than_f_others_override():
     cluster = running(OTHER)
-    say(cluster, Override(OTHER.digest, 0).encode(), "r1")
+    say(cluster, Override(OTHER.digest, 0), "r1")
     assert executing(cluster) is OldShop
-    say(cluster, Override(OTHER.digest, 0).encode(), "r2")
+    say(cluster, Override(OTHER.digest, 0), "r2")
     assert executing(cluster) is None
     assert OTHER.digest in cluster.state.in_force.obstacle
 
 
-def test_overrides_that_are_ordered_again_after_a_switch_are_taken_back():
-    cluster = running(NEW)
-    approve(cluster, NEW)
-    say(cluster, RUNS_NEW, "r0", "r1", "r2")
+def test_in_version_4_overrides_that_are_ordered_again_after_a_switch_are_taken_back():
+    cluster = running(NEW, Versions(4, 1))
+    switch(cluster, NEW, Versions(4, 2))
     switched_at = cluster.executor.last_executed
-    say(cluster, Override(OTHER.digest, 0).encode(), "r0", "r1", "r2")
+    say(cluster, Override(OTHER.digest, 0), "r0", "r1", "r2")
     assert (executing(cluster), statement_of(cluster)) == (Shop, Override(NEW.digest, switched_at).encode())
 
 
 def test_a_cancelled_override_is_declared():
     cluster = running(OLD, overrides={OLD.digest: OLD.digest})
     assert statement_of(cluster) is None
-    say(cluster, Override(OTHER.digest, 0).encode(), "r0", "r1")
-    assert statement_of(cluster) == Override(OLD.digest, 0).encode()
+    say(cluster, Override(OTHER.digest, 0), "r0", "r1")
+    assert statement_of(cluster) == Override(OLD.digest, 0, Place(OLD.digest, after=1)).encode()
 
 
 def test_the_batches_that_an_earlier_bft_executed_are_replayed_with_its_release():
@@ -219,7 +222,7 @@ def test_a_switch_makes_a_checkpoint_due():
     cluster = running(NEW, Versions(4, 1))
     approve(cluster, NEW, command_for(NEW, Shop, Versions(4, 2)))
     assert cluster.executor.journal_due_ns != 0
-    say(cluster, Runs(NEW.digest, Versions(4, 2)).encode(), "r0", "r1", "r2")
+    say(cluster, Runs(NEW.digest, Versions(4, 2)), "r0", "r1", "r2")
     assert cluster.executor.journal_due_ns == 0
 
 
@@ -229,7 +232,7 @@ def test_foreign_duplicate_stale_or_mismatched_ready_statements_do_not_count():
     approve(cluster, NEW)
     say(cluster, RUNS_NEW, "r0", "r1", "r1", "north", "stranger")
     say(cluster, RUNS_NEW, "r2", age_ns=3600 * SECOND)
-    say(cluster, Runs(NEW.digest, Versions(NEWEST, 3)).encode(), "r2")
+    say(cluster, Runs(NEW.digest, Versions(NEWEST, 3)), "r2")
     assert in_force(cluster) == (OLD.digest, NOW)
     cluster.now_ns += 600 * SECOND  # the two may have gone back to the old release since
     say(cluster, RUNS_NEW, "r2", "r3")
@@ -269,7 +272,7 @@ def test_pending_releases_and_overrides_are_bounded_and_survive_a_state_transfer
     releases = [Release.of_files("shop", {b"": b"%d" % number}) for number in range(SUCCESSORS_MAX + 2)]
     for release in releases:
         approve(cluster, release)
-        say(cluster, Override(release.digest, 0).encode(), "r3", "stranger")
+        say(cluster, Override(release.digest, 0), "r3", "stranger")
     cluster.executor.checkpoint()
     snapshot = cluster.state.checkpoints.snapshot_at(cluster.executor.last_executed)
     assert snapshot is not None
@@ -286,3 +289,99 @@ def test_the_files_of_a_release_have_one_encoding(encoded):
     except ValueError:
         return
     assert encode_files(files) == encoded
+
+
+# --- statements that a faulty replica repeats, delays or makes up
+
+FIX = Override(OTHER.digest, 0)
+
+
+@pytest.mark.parametrize("switches", [[NEW], [NEW, OLD]], ids=["to another release", "and back"])
+def test_an_override_that_was_signed_before_a_switch_does_not_count_after_it(switches):
+    cluster = running(NEW)
+    repeated = say(cluster, FIX, "r0")
+    delayed = signed_statement(cluster, "r1", FIX, cluster.now_ns)
+    for release in switches:
+        switch(cluster, release)
+    cluster.execute(*repeated, delayed)
+    assert declared(cluster) == []
+
+
+def test_a_repeated_statement_does_not_undo_a_later_one():
+    cluster = running(OLD)
+    earlier = say(cluster, FIX, "r0") + say(cluster, Override(OLD.digest, 0), "r0")
+    say(cluster, Override(NEW.digest, 0), "r0")
+    cluster.execute(*earlier)
+    assert declared(cluster) == [NEW.digest]
+
+
+@pytest.mark.parametrize(
+    ("execution", "place", "counts"),
+    [
+        (4, None, True),
+        (4, Place(OLD.digest, 0), False),
+        (5, None, False),
+        (5, Place(OLD.digest, 0), True),
+        (5, Place(NEW.digest, 0), False),
+        (5, Place(OLD.digest, 2**64 - 1), False),
+    ],
+)
+def test_an_override_counts_only_with_the_place_that_its_version_expects(execution, place, counts):
+    cluster = running(OLD, Versions(execution, 1))
+    say(cluster, FIX._replace(place=place).encode(), "r0")
+    assert bool(declared(cluster)) == counts
+
+
+@pytest.mark.parametrize(("execution", "tail"), [(4, bytes(8)), (4, b"x"), (5, bytes(8)), (5, b"")])
+def test_readiness_counts_only_in_the_encoding_of_its_version(execution, tail):
+    versions = Versions(execution, 1)
+    cluster = running(OLD, versions)
+    approve(cluster, NEW, command_for(NEW, Shop, versions))
+    say(cluster, Runs(NEW.digest, versions).encode() + tail, "r0", "r1", "r2")
+    assert in_force(cluster) == (OLD.digest, versions)
+
+
+def test_readiness_for_a_withdrawn_approval_does_not_count_for_the_next_one():
+    cluster = running(OLD)
+    approve(cluster, NEW)
+    earlier = say(cluster, RUNS_NEW, "r0", "r1")
+    approve(cluster, OLD, command_for(OLD, Shop, NOW))
+    approve(cluster, NEW)
+    cluster.execute(*earlier)
+    say(cluster, RUNS_NEW, "r3")
+    assert in_force(cluster) == (OLD.digest, NOW)
+
+
+# --- the end of an override
+
+
+def overridden(versions: Versions = NOW) -> GovernedCluster:
+    return running(OTHER, versions, overrides={OLD.digest: OTHER.digest}, override_switches={OLD.digest: 0})
+
+
+def test_an_override_and_its_statements_survive_the_upgrade_to_version_5():
+    cluster = overridden(Versions(4, 1))
+    say(cluster, FIX, "r0")
+    switch(cluster, OLD, Versions(5, 1))
+    assert (executing(cluster), declared(cluster), statement_of(cluster)) == (OtherShop, [OTHER.digest], None)
+
+
+@pytest.mark.parametrize(("overriding", "service"), [((), OldShop), (("r1", "r2"), None)])
+def test_an_override_ends_with_an_adopted_state_in_which_its_release_has_returned(overriding, service):
+    """If the others override it again, the replica waits for a new decision of its operator."""
+    cluster = running(NEW)
+    switch(cluster, NEW)
+    switch(cluster, OLD)
+    say(cluster, FIX, *overriding)
+    cluster.executor.checkpoint()
+    lagging = overridden()
+    seq = cluster.executor.last_executed
+    lagging.state.checkpoints.restore(seq, blocks_at(cluster.state, seq))
+    assert executing(lagging) is service
+
+
+def test_code_that_overrides_two_releases_in_a_row_is_declared_again_from_the_switch():
+    cluster = running(OTHER, overrides=dict.fromkeys([OLD.digest, NEW.digest], OTHER.digest))
+    switch(cluster, NEW)
+    seq = cluster.executor.last_executed
+    assert statement_of(cluster) == Override(OTHER.digest, seq, Place(NEW.digest, seq)).encode()

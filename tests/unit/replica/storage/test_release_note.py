@@ -40,7 +40,24 @@ def test_replacing_a_release_with_itself_cancels_its_override():
 def test_an_override_does_not_apply_if_its_release_takes_effect_again():
     note = FOUNDED.overriding("a", "fix").after(3, ("b",)).after(6, ("a",))
     own = OwnRelease(overrides=note.overrides, override_ends=note.override_ends)
-    assert (own.code_after(2, "a"), own.code_after(6, "a"), note.once_saved(8).overrides) == ("fix", "a", {})
+    assert (own.code_after(2, "a", 0), own.code_after(6, "a", 0), note.once_saved(8).overrides) == ("fix", "a", {})
+
+
+def test_an_override_ends_even_if_the_replica_has_missed_the_switches():
+    note = FOUNDED.overriding("a", "fix").after(16, ("a",), in_force_since=6)
+    assert (note.once_saved(0).overrides, note.once_saved(16).overrides) == ({"a": "fix"}, {})
+
+
+def test_the_override_of_a_new_disk_is_tied_to_the_fetched_state():
+    note = ReleaseNote().overriding("a", "fix").after(0, ("a",)).once_saved(0)
+    assert note.after(16, ("a",), in_force_since=6).once_saved(16).override_switches == {"a": 6}
+    assert note.once_saved(16).override_switches == {"a": 0}
+
+
+def test_the_override_of_a_lagging_replica_is_tied_to_the_switch_that_the_others_have_seen():
+    note = FOUNDED.overriding("a", "fix", [FOUNDED.after(12, ("a",), in_force_since=12)])
+    note = note.after(3, ("b",), in_force_since=3).after(12, ("a",), in_force_since=12)
+    assert note.once_saved(16).overrides == {"a": "fix"}
 
 
 def test_the_batches_before_a_cluster_was_bound_are_replayed_with_its_first_release():

@@ -180,6 +180,11 @@ class Executor(Protocol):
         ...
 
     @property
+    def is_switching(self) -> bool:
+        """Whether `may_execute` is false only until the replica continues in a new process, which it is about to do."""
+        ...
+
+    @property
     def epoch_end(self) -> Seq | None:
         """The last sequence number of the epoch, or None if no reconfiguration is in progress."""
         ...
@@ -200,6 +205,10 @@ class Executor(Protocol):
 
 class CheckpointTrees(Protocol):
     """The sending side of state transfer, which reads the Merkle trees of the checkpoints (TOCS'02 §5.2)."""
+
+    def roots(self) -> dict[Seq, Digest]:
+        """Return the root of each checkpoint that is held, oldest first."""
+        ...
 
     def release_below(self, seq: Seq, *, keep: frozenset[Seq]) -> None:
         """Release the checkpoints below ``seq``, except for those in ``keep``."""

@@ -621,7 +621,8 @@ class Replica:
             self._context.note(effects.Convicted(accused, seq))
         if seq % self._context.parameters.checkpoint_interval == 0:
             self._take_checkpoint(seq)  # may release early proposals, so every part must know of the batch by now
-        if not self._executor.may_execute and self.active and self._ordering.is_primary:
+        lacks_release = not (self._executor.may_execute or self._executor.is_switching)
+        if lacks_release and self.active and self._ordering.is_primary:
             self._requested_view_change = RequestedViewChange(ViewChangeCause.LEADERSHIP_TRANSFER, self.view)
         if seq == self._fetched_until and self._catch_up.behind(seq):
             self._catch_up.ask_batches(seq, state_at=self.stable.seq)
@@ -893,9 +894,11 @@ class Replica:
 
         The state must already contain the snapshot.  A snapshot from an earlier epoch is used only as a base for state
         transfer.  If ``is_lost`` is true, the state is empty, and ``Start`` must be followed by ``StateDamaged``.
+        An executor that has resumed from a pause keeps its state, and executes only the later batches.
+
         Raises InvariantViolated if the snapshot and the WAL cannot belong together.
         """
-        self._recovery.restore(records, snapshot, is_lost=is_lost)
+        self._recovery.restore(records, snapshot, self._state.checkpoints, is_lost=is_lost)
 
     def last_record(self) -> Record:
         """Return the record to write last, after all others, at a clean shutdown.  No event may follow this call."""

@@ -63,6 +63,10 @@ class HeldCheckpoints:
         snapshot = self.snapshot_at(seq)
         return None if snapshot is None else snapshot.root
 
+    def roots(self) -> dict[int, bytes]:
+        """Return the root of each checkpoint that is held, oldest first."""
+        return {seq: self._store.pinned[seq].root for seq in sorted(self._store.pinned)}
+
     def snapshot_at(self, seq: int) -> Snapshot | None:
         """Return the snapshot of checkpoint `seq`, or None if it is not held.
 

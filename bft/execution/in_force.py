@@ -41,9 +41,11 @@ class InForce:
         self._store: ReleaseStore | None = None  # only a replica of a custom service has one
         self.running = ""  # the release that executes the next batch
         self._running_since: Seq = 0
-        self._load_error = ""  # why that release is not loaded
-        self.obstacle = ""  # why that release cannot execute here
-        self.may_execute = True  # there is no obstacle, and the versions are not retired; changes between batches
+        self._loaded: str | None = None  # the release of the current service
+        self._may_load = True
+        self.is_switching = False  # `running` is on this machine, but only a new process can import it
+        self.obstacle = ""  # why `running` cannot execute here
+        self.may_execute = True  # changes between batches
         self.on_release_change: Callable[[], None] = lambda: None  # after a batch, or when a state was adopted
         self.on_service_change: Callable[[], None] = lambda: None
         self._judged: object = None
@@ -179,12 +181,19 @@ class InForce:
         self._use_settings(self.settings)
         self.on_service_change()
 
-    def use_releases(self, own: OwnRelease, store: ReleaseStore) -> None:
-        """Take the code of each batch from `store`.  At the first call, the service must be the installed one."""
-        if self._store is None:
-            self.running = own.code
+    def use_releases(self, own: OwnRelease, store: ReleaseStore, *, is_deferred: bool = False) -> None:
+        """Take the code of each batch from `store`.
+
+        If `is_deferred`, nothing is loaded until `load_release`, because the saved state may need another release.
+        """
         self.own = own
         self._store = store
+        self._may_load = not is_deferred
+        self._choose_release()
+
+    def load_release(self) -> None:
+        """End the deferral, because execution continues from the current state."""
+        self._may_load = True
         self._choose_release()
 
     def _choose_release(self) -> None:
@@ -194,20 +203,32 @@ class InForce:
             return
         since = self.releases.in_force_since
         wanted = self.own.code_after(self._position.seq, self.approved_code if self.is_bound else "", since)
-        if wanted != self.running or self._load_error:
+        if wanted != self.running:
             self.running = wanted
             self._running_since = self._position.seq
-            self._load_error = ""
-            try:
-                self.use_service(self._store.load(wanted))
-            except ValueError as error:
-                self._load_error = str(error)
-        self.obstacle = self._load_error or self._objection_to_running()
-        self.may_execute = not (self.obstacle or self.versions.is_retired)
-        judged = (self.versions, self.approved_codes, since, self.running, self.obstacle)
+        self.is_switching = False
+        self.obstacle = ""
+        if self._may_load and self._loaded != wanted:
+            self._load(self._store)
+        if self._loaded == wanted:
+            self.obstacle = self._objection_to_running()
+        self.may_execute = self._loaded == wanted and not (self.obstacle or self.versions.is_retired)
+        judged = (self.versions, self.approved_codes, since, self.running, self.obstacle, self.may_execute)
         if judged != self._judged:
             self._judged = judged
             self.on_release_change()
+
+    def _load(self, store: ReleaseStore) -> None:
+        """Load `running`, unless this process has imported another release, whose effects nothing can undo."""
+        try:
+            store.require(self.running)
+            if store.imported in (None, self.running):
+                self.use_service(store.load(self.running))
+                self._loaded = self.running
+            else:
+                self.is_switching = True
+        except ValueError as error:
+            self.obstacle = str(error)
 
     def _objection_to_running(self) -> str:
         if self.is_bound and self.running == self.own.code and self.own.objections:

@@ -50,8 +50,17 @@ class OwnRelease(NamedTuple):
 class ReleaseStore(Protocol):
     """The releases on a replica's own machine, by digest.  Code never comes from a peer."""
 
+    @property
+    def imported(self) -> str | None:
+        """The release that this process has imported or tried to import.  It can never import another."""
+        ...
+
+    def require(self, code: str) -> None:
+        """Raise ServiceNotFound if even a new process would not find this release."""
+        ...
+
     def load(self, code: str) -> StateMachine:
-        """Return a new service of this release, and unload the previous one.  Raises ServiceNotFound."""
+        """Return a new service of this release, importing it if none is imported yet.  Raises ServiceNotFound."""
         ...
 
     def installed_declarations(self, version: int) -> bytes:

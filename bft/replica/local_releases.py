@@ -4,86 +4,130 @@ import shutil
 from contextlib import suppress
 from typing import Final
 
-from bft.common.config import ReplicaConfig
+from bft.common.config import Durability, ReplicaConfig
 from bft.common.releases.importer import COPY_PREFIX, LoadedService
-from bft.common.releases.inspection import inspect_release
+from bft.common.releases.inspection import Inspection, StoreAttributes, inspect_release
 from bft.common.releases.kept import KEPT_RELEASES, digests_in, find_by_digest, keep, kept_at
 from bft.common.releases.release import Release, find_release
-from bft.common.releases.search_path import RELEASE_PATH
+from bft.common.releases.search_path import RELEASE_PATH, Isolation
 from bft.errors import ConfigurationError
 from bft.protocol.contract.loader import ServiceNotFound
-from bft.protocol.contract.state_machine import StateMachine
+from bft.protocol.contract.state_machine import Context, StateMachine
+from bft.protocol.contract.store_hooks import StoreHooks
+from bft.protocol.invariants import invariant
+
+
+class _NoService(StateMachine):
+    """Stands in for the service while no release is loaded.  The state can be opened, but executes nothing."""
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        raise NotImplementedError
+
+
+class _NoKeyValue(_NoService, StoreHooks):
+    """The same for a service that extends `KeyValue`."""
+
+    def __init__(self, store: StoreAttributes) -> None:
+        self.uncounted = store.uncounted
+        self.quota_prefix = store.quota_prefix
 
 
 class LocalReleases:
-    """The `ReleaseStore` of a replica's process.
+    """The `ReleaseStore` of a replica's process, which imports at most one release.
 
-    The constructor imports the installed release, and raises ConfigurationError if that fails.  Any other release
-    displaces the installed one's modules while it is loaded, so only one release is importable at a time.
+    Unless the previous process has passed `installed` on, the constructor inspects the installed release in a child
+    process.  It raises ConfigurationError if that fails.
     """
 
-    def __init__(self, config: ReplicaConfig) -> None:
+    def __init__(self, config: ReplicaConfig, installed: Inspection | None = None) -> None:
         self._service: Final = config.cluster.service
         self._options: Final = config.cluster.service_options
         self._data: Final = config.data
+        self._is_durable: Final = config.durability is not Durability.MEMORY
         try:
-            self.inspection: Final = inspect_release(self._service, parent=config.data, options=self._options)
-            self.installed: Final = self.inspection.load(config.data)
+            self.installed: Final = installed or inspect_release(
+                self._service, parent=config.data, options=self._options
+            )
         except ServiceNotFound as error:
             raise ConfigurationError(f"cluster.toml: {error}") from error
-        self.installed_code: Final = "" if self.installed.release is None else self.installed.release.digest
-        self._loaded = self.installed
+        release = self.installed.release
+        self.installed_code: Final = "" if release is None else release.digest
+        self._isolation: Final = None if release is None else Isolation(release.name)  # also while none is imported
+        self.imported: str | None = None
+        self._loaded: LoadedService | None = None
+        self._failure = ""  # why the import failed
         self._kept: set[str] = set()
 
     def close(self) -> None:
-        self._unload()
-        self.installed.close()
+        if self._loaded is not None:
+            self._loaded.close()
+        if self._isolation is not None:
+            self._isolation.close()
 
     def find(self, code: str) -> Release | None:
-        """Return a release.  An imported one comes from memory, because its files may have been replaced since."""
-        for release in (self.installed.release, self._loaded.release):
-            if release is not None and release.digest == code:
-                return release
+        """Return a release.  One that was read before comes from memory, because its files may have been replaced."""
+        for known in (self.installed, self._loaded):
+            if known is not None and known.release is not None and known.release.digest == code:
+                return known.release
         return find_by_digest(self._service, code, [self._data / KEPT_RELEASES])
 
     def available(self) -> list[str]:
         """Return the digests of all releases that could be loaded, beginning with the installed one."""
-        if self.installed.release is None or self.inspection.objections:
+        if self.installed.release is None or self.installed.objections:
             return []
-        return list(dict.fromkeys([self.installed_code, *digests_in(self._service, [self._data / KEPT_RELEASES])]))
+        others = digests_in(self._service, [self._data / KEPT_RELEASES]) if self._is_durable else []
+        return list(dict.fromkeys([self.installed_code, *others]))
 
     # --- the loaded release
 
-    def load(self, code: str) -> StateMachine:
-        release = self.find(code)
-        self._unload()
+    def first_service(self) -> StateMachine:
+        """Return the service for a new state.  No release is imported, because only the saved state can name it."""
+        if self.installed.release is None:
+            return self.load(self.installed_code)
+        return _NoService() if self.installed.store is None else _NoKeyValue(self.installed.store)
+
+    def require(self, code: str) -> None:
         if code == self.installed_code:
-            return self.installed.create(self._options)
-        if release is None:
+            return
+        if not self._is_durable:  # a new process would have lost the votes and the state
+            raise ServiceNotFound('with durability = "memory", only the installed release can run; install it instead')
+        if self.find(code) is None:
             raise ServiceNotFound(
                 f"it is not on this machine; add it to {RELEASE_PATH} and restart (`bft journal releases` extracts "
                 "it from an archive)"
             )
-        try:
-            self._loaded = LoadedService(self._service, release, parent=self._data)
-        except OSError as error:
-            raise ServiceNotFound(f"its files could not be unpacked: {error.strerror}") from error
-        if self._loaded.objections:
+
+    def load(self, code: str) -> StateMachine:
+        invariant(self.imported in (None, code), "a process cannot import a second release")
+        if self.imported is None:
+            self.imported = code  # even a failed import has effects
+            try:
+                self._loaded = self._import(code)
+            except ServiceNotFound as error:
+                self._failure = f"{error}; correct that, and restart the replica"
+            except OSError as error:
+                self._failure = f"its files could not be unpacked: {error.strerror}; make room, and restart the replica"
+        if self._loaded is None:
+            raise ServiceNotFound(self._failure)
+        if code != self.installed_code and self._loaded.objections:
             raise ServiceNotFound(self._loaded.objections[0])
         return self._loaded.create(self._options)
 
-    def _unload(self) -> None:
-        if self._loaded is not self.installed:
-            self._loaded.close()
-            self._loaded = self.installed
+    def _import(self, code: str) -> LoadedService:
+        if code == self.installed_code:
+            return self.installed.load(self._data)
+        release = self.find(code)
+        if release is None:
+            raise ServiceNotFound("it was removed from this machine")
+        return LoadedService(self._service, release, parent=self._data)
 
     def installed_declarations(self, version: int) -> bytes:
-        return self.inspection.encoded_declarations(version)
+        return self.installed.encoded_declarations(version)
 
     def remove_stale_copies(self) -> None:
         """Remove the private copies that killed processes have left behind."""
         for copy in self._data.glob(f"{COPY_PREFIX}*"):
-            if copy not in (self.installed.copy, self._loaded.copy):
+            if self._loaded is None or copy != self._loaded.copy:
                 shutil.rmtree(copy, ignore_errors=True)
 
     # --- the data directory

@@ -29,14 +29,12 @@ from bft.consensus.effects import Effect
 from bft.consensus.events import DiskMeasured, Event, Start, TransferLeadership
 from bft.consensus.replica import Replica
 from bft.consensus.scheduling.cost import UNIT_NS
-from bft.errors import ConfigurationError
 from bft.execution.executor import BatchExecutor
 from bft.execution.governance.pending_commands import PendingCommand
 from bft.execution.journal.notes import origin_of
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.state.snapshot import Snapshot
 from bft.execution.trace import BatchTrace, Tracer
-from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import Authenticated, CheckpointCertificate, DiskRoom, Request, Seq
 from bft.protocol.parameters import SECOND
@@ -54,16 +52,17 @@ from bft.replica.monitoring.status import StatusReport
 from bft.replica.monitoring.timeline import Timeline
 from bft.replica.monitoring.voting import Voting
 from bft.replica.network import Network, file_shares
+from bft.replica.next_process import Handover
 from bft.replica.recovery import recover, require_supported_version, set_initial_versions
 from bft.replica.release_keeper import ReleaseKeeper
 from bft.replica.roll_call import RollCaller
 from bft.replica.rounds.epoch_end import Succession
 from bft.replica.rounds.ports import JournalPorts, Ports
 from bft.replica.rounds.prober import PROBE_INTERVAL_NS
-from bft.replica.rounds.rounds import Rounds
+from bft.replica.rounds.rounds import PausedRounds, Rounds
 from bft.replica.scrub import Scrubber
 from bft.replica.service_watch import ServiceWatch
-from bft.replica.storage.directory import DataDirectory, Recovered
+from bft.replica.storage.directory import DataDirectory, DirectoryLock, Recovered
 from bft.replica.storage.first_start import Marker
 from bft.replica.storage.recent_results import RecentResults
 from bft.replica.storage.wal_format import Identity
@@ -110,6 +109,14 @@ class FirstStartOrdered(Exception):
         self.ports: Final = ports  # still listening, because the peers would replace a primary that refuses them
 
 
+class ReleaseSwitched(Exception):
+    """Raised when the next batch needs another release, so that a new process replaces the running one."""
+
+    def __init__(self, ports: dict[str, socket.socket]) -> None:
+        super().__init__("another release is in force")
+        self.ports: Final = ports
+
+
 ReplicaFactory: TypeAlias = Callable[..., Replica]  # takes the same arguments as Replica
 StateFactory: TypeAlias = Callable[[StateMachine], ReplicatedState]
 
@@ -143,12 +150,13 @@ class Node:
         handoff: EpochHandoff | None = None,
         listening: dict[str, socket.socket] | None = None,
         code: LocalReleases | None = None,
+        handover: Handover | None = None,
     ) -> None:
         """Read the keys, load the service and recover from disk.  This requires a running event loop.
 
         `epochs` must end with the epoch of `config.cluster`.  Pass `handoff` if the previous epoch has just ended in
-        this process, the ports of `FirstStartOrdered` as `listening`, and `code` if this process has already loaded the
-        service.  Raises the errors in `bft.errors`.
+        this process, the ports of `FirstStartOrdered` as `listening`, and `code` if this process has already inspected
+        the service.  The first node after a switch of releases gets the `handover`.  Raises the errors in `bft.errors`.
         """
         self.config: Final = config
         cluster = config.cluster
@@ -160,13 +168,14 @@ class Node:
         self._handoff = handoff
         self._listening = listening if handoff is None else handoff.ports
         code = code or LocalReleases(config)
+        self._installed: Final = code.installed
         self._state = _new_state(cluster, code, make_state) if handoff is None else handoff.state
         self._state.in_force.replica_keys = tuple(cluster.replica_keys)
         self.executor: Final = BatchExecutor(cluster.parameters, CertifiedMemberKeys(cluster), self._state)
         if handoff is None:
             self.executor.admin_commands.revocations.inherit_all(cluster.revocations)
         verified = VerifiedStatements(cluster.parameters)
-        self.data, recovered = _open_data(config, handoff, limits)
+        self.data, recovered = _open_data(config, handoff, limits, handover.lock if handover else None)
         signer = KeySigner(identity.key, cluster.domain, verified)
         self.core: Final = make_replica(
             id=config.id,
@@ -250,20 +259,20 @@ class Node:
         )
         try:
             with self.watch.blaming():
-                self._recover(recovered)
+                self._recover(recovered, handover.paused if handover else None)
         except BaseException:
             self.watch.close()
             raise
-        self._over: asyncio.Future[NextEpoch | FirstStartOrdered] = asyncio.get_running_loop().create_future()
+        self._over: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
 
-    def _recover(self, recovered: Recovered | None) -> None:
+    def _recover(self, recovered: Recovered | None, paused: PausedRounds | None) -> None:
         """Bring the new core to where the replica stopped or, after a handoff, to where the epoch begins."""
         config = self.config
         core = self.core
         if recovered is None:
             self.rounds.recover((), CheckpointCertificate((), config.cluster.parameters.begins))
-        elif recover(config, self.data, recovered, self._state, self.rounds):
+        elif recover(config, self.data, recovered, self._state, self.rounds, paused):
             saved = self.rounds.saves.durable
             records = recovered.record_count
             _log.info("recovered", snapshot=saved, records=records, last_executed=core.last_executed, view=core.view)
@@ -283,7 +292,7 @@ class Node:
         """Serve until cancelled.
 
         Raises StorageFailure or DataDirectoryError if the replica must stop, StateDamage if it must restart, NextEpoch
-        when a new epoch begins, and FirstStartOrdered when the administrator orders the first start.
+        when a new epoch begins, FirstStartOrdered when the administrator orders the first start, and ReleaseSwitched.
         """
         with self.watch.blaming():
             self.rounds.start(self._start())
@@ -299,6 +308,8 @@ class Node:
             tasks.create_task(self._probe_and_measure())
             tasks.create_task(self.network.serve())
             following = await self._over
+            if isinstance(following, ReleaseSwitched):
+                await self._disk.drain()  # sends the last messages, which a peer may need to reach the switch
             self._is_handed_off = True
             raise following
 
@@ -350,6 +361,17 @@ class Node:
             await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)
         await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)  # the requests that waited here go to the new primary
 
+    async def hand_over(self, ports: dict[str, socket.socket]) -> Handover:
+        """Pause execution and commit its blocks, after `run` has raised ReleaseSwitched and before `close`.
+
+        Raises StorageFailure, for example if the disk is too full for the blocks, or StateDamage.
+        """
+        _log.info("starting a new process", release=self._state.in_force.running, after=self.core.last_executed)
+        paused = self.rounds.pause()
+        if self.data.snapshots is not None:
+            await self.data.snapshots.commit()
+        return Handover(self._installed, paused, self.data.lock.duplicate(), ports)
+
     async def close(self) -> None:
         """Write the pending records, close all connections and release the data directory."""
         self.watch.close()
@@ -372,14 +394,23 @@ class Node:
     def _run_round(self) -> int | None:
         if self.data.wal.failed.done():
             raise self.data.wal.failed.result()
+        if self._switch_if_due():
+            return None
         try:
             due_ns = self.rounds.run()
         except MemoryError:
             with self.watch.blaming():
                 raise
+        self._switch_if_due()
         if self.rounds.epoch_end.is_reached and not self._over.done():
             self._advance_epoch()
         return due_ns
+
+    def _switch_if_due(self) -> bool:
+        is_due = self.rounds.needs_new_process
+        if is_due and not self._over.done():
+            self._over.set_result(ReleaseSwitched(self.network.detach()))
+        return is_due
 
     def on_step(self, event: Event | None, effects: list[Effect]) -> None:
         if type(event) is DiskMeasured:
@@ -505,7 +536,7 @@ class Node:
 
 
 def _open_data(
-    config: ReplicaConfig, handoff: EpochHandoff | None, limits: Limits
+    config: ReplicaConfig, handoff: EpochHandoff | None, limits: Limits, lock: DirectoryLock | None
 ) -> tuple[DataDirectory, Recovered | None]:
     if handoff is not None:
         handoff.data.enter_epoch(limits)
@@ -514,14 +545,10 @@ def _open_data(
     if cluster.epoch == 0 and cluster.genesis_root is None and Marker(config.first_start).is_unused:
         require_supported_version(config, cluster.versions)  # opening the directory would use up the first start
     identity = Identity(cluster.cluster, config.first_id)
-    return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
+    return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits, lock)
 
 
 def _new_state(cluster: ClusterConfig, code: LocalReleases, make_state: StateFactory) -> ReplicatedState:
-    try:
-        service = code.load(code.installed_code)
-    except ServiceNotFound as error:
-        raise ConfigurationError(f"cluster.toml: {error}") from error
-    state = make_state(service)
+    state = make_state(code.first_service())
     state.set_policy(cluster.policy)
     return state

@@ -67,7 +67,7 @@ class NonMember:
     """
 
     def __init__(self, config: ReplicaConfig, identity: OwnIdentity, epochs: Epochs, code: LocalReleases) -> None:
-        self._known = Versions(NEWEST, code.installed.cls.version)
+        self._known = Versions(NEWEST, code.installed.version)
         self._releases = code.available()[:NAMED_RELEASES_MAX]
         self._config = config
         self._key = identity.key

@@ -8,7 +8,7 @@ from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import GENESIS
 from bft.protocol.rules.versions import OLDEST
-from bft.replica.rounds.rounds import Rounds
+from bft.replica.rounds.rounds import PausedRounds, Rounds
 from bft.replica.storage.backup import read_genesis
 from bft.replica.storage.directory import DataDirectory, Recovered
 from bft.replica.storage.snapshot import Saved, SnapshotStore
@@ -34,7 +34,12 @@ def set_initial_versions(cluster: ClusterConfig, state: ReplicatedState) -> None
 
 
 def recover(
-    config: ReplicaConfig, data: DataDirectory, recovered: Recovered, state: ReplicatedState, rounds: Rounds
+    config: ReplicaConfig,
+    data: DataDirectory,
+    recovered: Recovered,
+    state: ReplicatedState,
+    rounds: Rounds,
+    paused: PausedRounds | None = None,
 ) -> bool:
     """Recover the replicated state and a new core from the data directory.  Returns False if there was nothing to do.
 
@@ -50,12 +55,14 @@ def recover(
         is_lost = not _open(store, saved, state)
         if not is_lost:
             _require_usable_state(config, recovered, state)
-        rounds.recover(recovered.records, saved.certificate, is_salvaged=saved.is_salvaged, is_lost=is_lost)
+        rounds.recover(
+            recovered.records, saved.certificate, is_salvaged=saved.is_salvaged, is_lost=is_lost, paused=paused
+        )
         return True
     is_first_start = not (recovered.amnesiac or recovered.record_count)
     if genesis_root is not None and not is_first_start and not config.genesis.exists():
         _log.warning("the initial state is missing, so the replica will fetch a later one", file=str(config.genesis))
-        rounds.recover(recovered.records, GENESIS, is_lost=True)
+        rounds.recover(recovered.records, GENESIS, is_lost=True, paused=paused)
         return True
     if genesis_root is not None:
         _begin_restored(config, state, genesis_root)
@@ -64,7 +71,7 @@ def recover(
     if config.cluster.epoch == 0:  # a later epoch begins with a state that the replica fetches
         _require_usable_state(config, recovered, state)
     if recovered.record_count or genesis_root is not None:
-        rounds.recover(recovered.records, GENESIS)
+        rounds.recover(recovered.records, GENESIS, paused=paused)
         return True
     return False
 

@@ -9,9 +9,11 @@ from msgspec.structs import replace
 from bft.common.config.status import ApprovedTerms, ReleaseStatus
 from bft.common.releases.dependencies import dependency_warnings
 from bft.errors import ServiceError
+from bft.execution.governance.versions import Versions
 from bft.execution.own_release import Inherited, OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Seq
+from bft.protocol.rules.versions import NEWEST
 from bft.replica.local_releases import LocalReleases
 from bft.replica.storage.release_note import Declared, ReleaseNote, refusal_for
 
@@ -27,7 +29,7 @@ class ReleaseKeeper:
 
     def __init__(self, releases: LocalReleases, state: ReplicatedState, data: Path) -> None:
         self._releases: Final = releases
-        self._code: Final = releases.inspection
+        self._code: Final = releases.installed
         self._state: Final = state
         self._data: Final = data
         self._note = self._written = ReleaseNote.read(data)
@@ -41,7 +43,8 @@ class ReleaseKeeper:
         self._check_declarations()
         self._note = self._note.taken_over(release.digest)
         own = OwnRelease(release.digest, tuple(self._code.objections))
-        state.in_force.use_releases(self._with_note(own), releases)
+        state.in_force.known_versions = Versions(NEWEST, self._code.version)
+        state.in_force.use_releases(self._with_note(own), releases, is_deferred=True)
         state.in_force.on_release_change = self._on_change
 
     def _with_note(self, own: OwnRelease) -> OwnRelease:
@@ -68,6 +71,7 @@ class ReleaseKeeper:
         """Start saving.  Call this after recovery, just before the replica starts serving."""
         if self._code.release is None or self._has_started:
             return
+        self._state.in_force.load_release()  # a first start has had nothing to recover
         self._has_started = True
         for objection in self._code.objections:
             _log.warning("this service cannot be a release", reason=objection)
@@ -98,7 +102,7 @@ class ReleaseKeeper:
             declared = Declared(version, in_force.is_bound, self._code.declarations(version))
             self._note = replace(self._note, declared=declared)
         self._save()
-        if self._logged == (in_force.running, in_force.obstacle):
+        if in_force.is_switching or self._logged == (in_force.running, in_force.obstacle):
             return
         self._logged = in_force.running, in_force.obstacle
         if not in_force.obstacle:

@@ -18,7 +18,7 @@ import structlog
 import uvloop
 
 from bft.common.config import ReplicaConfig, load_replica
-from bft.common.net.log_output import drain_output, protect_output
+from bft.common.net.log_output import protect_output
 from bft.common.net.tcp import allow_open_files
 from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.common.releases.release import top_level_of
@@ -35,7 +35,16 @@ from bft.replica.first_start import begin_volume, prepare_volume
 from bft.replica.identity import OwnIdentity
 from bft.replica.local_releases import LocalReleases
 from bft.replica.monitoring.server import MonitoringServer
-from bft.replica.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, ReplicaFactory, StateFactory
+from bft.replica.next_process import Handover, Invocation
+from bft.replica.node import (
+    EpochHandoff,
+    FirstStartOrdered,
+    NextEpoch,
+    Node,
+    ReleaseSwitched,
+    ReplicaFactory,
+    StateFactory,
+)
 from bft.replica.non_member import NonMember
 from bft.replica.service_watch import STACK_SIGNAL
 from bft.replica.storage.directory import note_lost
@@ -51,6 +60,8 @@ _COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
 # The pauses before the full collections that free the previous epoch's node.
 _COLLECTION_PAUSES_S: Final = (0, 1, 10, 60)
 _OPEN_FILES: Final = 4096  # enough for 2,048 clients, unlike the 1,024 that many systems grant; see `file_shares`
+_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_SIGNAL_DELIVERY_S: Final = 0.005  # any timer lets the event loop poll first
 _log = structlog.get_logger()
 
 
@@ -58,6 +69,7 @@ def run(
     directory: Path, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
 ) -> ExitCode:
     """Run the replica configured in `directory` until SIGTERM or SIGINT, and return the exit code."""
+    invocation = Invocation()
     protect_output()
     # SIGHUP is sent when a terminal closes or logs are rotated, and by default it silently kills the process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
@@ -77,11 +89,13 @@ def run(
     faulthandler.register(STACK_SIGNAL, file=2, all_threads=False)  # `sys.stderr` may not be a real file
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(serve(config, make_replica=make_replica, make_state=make_state))
+            handover = runner.run(serve(config, invocation.handover, make_replica=make_replica, make_state=make_state))
+        if handover is not None:
+            invocation.repeat(handover)
     except BftError as error:
         return _fail(error, directory)
     except StateDamage as damage:
-        return _fail(_start_anew(config.data, damage), directory)
+        return _fail(_start_anew(invocation, config.data, damage), directory)
     except UnknownVersion as error:
         return _fail(_outdated(error), directory)
     except Exception:  # noqa: BLE001 (the top level: our own bug stops the replica, and is logged in full)
@@ -108,7 +122,7 @@ def _report_crashes(data: Path) -> None:
         faulthandler.enable(report)
 
 
-def _start_anew(data: Path, damage: StateDamage) -> BftError:
+def _start_anew(invocation: Invocation, data: Path, damage: StateDamage) -> BftError:
     """Replace this process with a new replica that heals the state.  Returns only if the replica has to stop.
 
     The damage interrupted the core at an unknown point, so the replica continues as it would after a crash.
@@ -116,8 +130,9 @@ def _start_anew(data: Path, damage: StateDamage) -> BftError:
     _log.error("the state on disk is damaged", damage=str(damage))
     try:
         if report_damage(data, damage):
-            drain_output()
-            os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 (this very program)
+            invocation.repeat()
+    except BftError as error:
+        return error
     except OSError as error:
         return StorageFailure.of_file(data, error)
     return StorageFailure(f"{data}: the state was damaged again while it was being healed ({damage}); replace the disk")
@@ -129,28 +144,44 @@ def collect_in_small_steps() -> None:
 
 
 async def serve(
-    config: ReplicaConfig, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
-) -> None:
-    """Serve one epoch after another until SIGTERM or SIGINT.
+    config: ReplicaConfig,
+    handover: Handover | None = None,
+    *,
+    make_replica: ReplicaFactory = Replica,
+    make_state: StateFactory = ReplicatedState,
+) -> Handover | None:
+    """Serve one epoch after another.  Return None after SIGTERM or SIGINT, or the handover for the next process.
 
     Raises the BftError, the StateDamage or the bug that stopped the replica.
     """
-    with closing(LocalReleases(config)) as code:
-        await _serve_epochs(config, code, partial(Node, make_replica=make_replica, make_state=make_state, code=code))
+    with closing(LocalReleases(config, handover.installed if handover else None)) as code:
+        stop = asyncio.Event()
+        for number in _STOP_SIGNALS:
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        new_node = partial(Node, make_replica=make_replica, make_state=make_state, code=code)
+        handover = await _serve_epochs(config, code, new_node, handover, stop)
+    if handover is not None:
+        # A stop must not get lost.  From here on a signal ends the process, and an earlier one reaches `stop` now.
+        for number in _STOP_SIGNALS:
+            signal.signal(number, signal.SIG_DFL)
+        await asyncio.sleep(_SIGNAL_DELIVERY_S)
+    return None if stop.is_set() else handover
 
 
-async def _serve_epochs(config: ReplicaConfig, code: LocalReleases, new_node: Callable[..., Node]) -> None:
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+async def _serve_epochs(
+    config: ReplicaConfig,
+    code: LocalReleases,
+    new_node: Callable[..., Node],
+    handover: Handover | None,
+    stop: asyncio.Event,
+) -> Handover | None:
     identity = OwnIdentity(config)
     prepare_volume(config)
     epochs = known_epochs(config)
     key = identity.key.public.raw
     make_node = partial(new_node, identity=identity)
     handoff: EpochHandoff | None = None
-    listening: dict[str, socket.socket] | None = None
+    listening = handover.ports if handover else None
     if not gc.get_freeze_count():
         gc.freeze()  # the modules are permanent; a node is not
     while not stop.is_set():
@@ -163,7 +194,11 @@ async def _serve_epochs(config: ReplicaConfig, code: LocalReleases, new_node: Ca
         handoff = None
         if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):
             try:
-                await _serve_epoch(make_node(config, epochs=epochs, handoff=inherited, listening=listening), stop)
+                return await _serve_epoch(
+                    make_node(config, epochs=epochs, handoff=inherited, listening=listening, handover=handover),
+                    handover.ports["admin"] if handover else None,
+                    stop,
+                )
             except NextEpoch as following:
                 epochs = following.epochs
                 handoff = following.handoff
@@ -177,8 +212,10 @@ async def _serve_epochs(config: ReplicaConfig, code: LocalReleases, new_node: Ca
                 await inherited.close()
             epochs = await _unless(stop, NonMember(config, identity, epochs, code).run()) or epochs
         epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
+        handover = None
     if handoff is not None:
         await handoff.close()
+    return None
 
 
 async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> Epochs | None:
@@ -194,8 +231,8 @@ async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> 
         await asyncio.gather(found, stopped, return_exceptions=True)
 
 
-async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
-    """Serve one epoch until told to stop.  Also raises NextEpoch and FirstStartOrdered."""
+async def _serve_epoch(node: Node, admin_port: socket.socket | None, stop: asyncio.Event) -> Handover | None:
+    """Serve one epoch until a stop or a switch of releases.  Also raises NextEpoch and FirstStartOrdered."""
     config = node.config
     admin = MonitoringServer(
         config.listen_admin,
@@ -207,7 +244,7 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
     collecting = asyncio.ensure_future(_collect_earlier_node(config))
     try:
         node.bind()
-        await admin.start()
+        admin_port = await admin.start(admin_port)
         return_free_pages()  # recovery has read whole segments of the WAL
         _log.info(
             "serving",
@@ -217,12 +254,16 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
             durability=str(config.durability),
             epoch=config.cluster.epoch,
         )
-        await _until(stop, node)
+        try:
+            await _until(stop, node)
+        except ReleaseSwitched as switch:
+            return await node.hand_over({**switch.ports, "admin": admin_port.dup()})
     finally:
         collecting.cancel()
         await admin.stop()
         await node.close()
     _log.info("stopped", last_executed=node.core.last_executed)
+    return None
 
 
 async def _collect_earlier_node(config: ReplicaConfig) -> None:

@@ -133,6 +133,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         standing_lie=chance.choice(STANDING_LIES) if liars and chance.random() < 0.4 else "",
         slowdowns=chance.choice((0, 0, 0, 1, 2)),
         interruptions=sometimes(0.5, 3),
+        handovers=sometimes(0.5, 4),
         keyed=is_keyed,
     )
     options = with_small_limits(options)

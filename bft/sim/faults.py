@@ -150,6 +150,7 @@ class Faults:
             ("pause", options.pauses, self._pause),
             ("slowdown", options.slowdowns, self._slow_down),
             ("planned-stop", options.planned_stops, self._stop_as_planned),
+            ("handover", options.handovers, self._hand_over),
             ("clock", options.clock_steps, self._step_clock),
             ("lost-disk", options.lost_disks, self._plan_disk_loss),
             ("rollback", options.rollbacks, self._copy_disk),
@@ -557,6 +558,14 @@ class Faults:
                 self._scheduler.after(self._random.randrange(2 * self._options.beat_ns), self._restart, host)
             else:
                 self._while_faulty(self._some_span(1 * MS, SECOND), self._restart, host)
+
+    def _hand_over(self) -> None:
+        """Replace the process of one replica or of all.  Any batch can be the last before a switch of releases."""
+        victims = self.machines if self._random.random() < 0.3 else [self._victim()]
+        for host in victims:
+            if not self.is_healed and host.is_serving and host.core is not None and not host.core.repairing:
+                self._note(f"{host.id} hands over to a new process")
+                host.replace_process()
 
     def _stop_as_planned(self) -> None:
         """Have a replica transfer leadership, stop and restart.  This completes even if the fault phase ends first."""

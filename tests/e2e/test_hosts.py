@@ -12,6 +12,7 @@ import pytest
 
 import bft
 from bft.errors import ExitCode
+from tests.e2e import till
 from tests.e2e.harness import ROOT, ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.outside.hosts.machines import Network, kill, network_in, offer_wheels
@@ -251,3 +252,26 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
     as_root(network, 2, "echo 'colour = 1' >> /var/lib/bft/replica-3/replica.toml")
     network.type("bft cluster down prod --replica 3 --grace 0")
     assert "colour" in network.type("bft cluster up prod", code=ExitCode.CONFIGURATION)
+
+
+@pytest.mark.slow
+def test_neither_systemd_nor_a_client_notices_a_switch_of_releases(network: Network) -> None:
+    source = network.home / "code/till.py"
+    source.parent.mkdir()
+    source.write_text(till.SOURCE)
+    network.environment["BFT_RELEASE_PATH"] = str(source.parent)
+    network.type(f"bft cluster init prod --service {till.SERVICE} --host=10.0.0.{{1,1,1,1}}")
+    network.boot(1)
+    network.type(INSTALL)
+    source.write_text(f"{till.SOURCE}# Reviewed.\n")
+    network.type(f"{INSTALL} --unapproved")  # before the approval, so that no restart of the primary hides the switch
+    as_root(network, 1, "systemctl restart 'bft-replica@*'")
+    pids = healthy(network)
+    before = as_root(network, 1, "journalctl --output cat --unit 'bft-replica@*'")
+
+    network.type(f"PYTHONPATH={ROOT} python -m tests.e2e.till prod bft cluster upgrade prod")
+
+    assert healthy(network) == pids
+    after = as_root(network, 1, "journalctl --output cat --unit 'bft-replica@*'")
+    assert after.count("starting a new process") == 4
+    assert after.count("view change started") == before.count("view change started")

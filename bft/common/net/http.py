@@ -75,9 +75,13 @@ class HttpServer:
         self._running: tuple[Listener, threading.Thread] | None = None
         self._stopped = threading.Event()
 
-    def start(self, address: Address) -> Address:
-        """Start serving on the running loop, and return the bound address.  Raises OSError if binding fails."""
-        listener = Listener(listen(address), lambda sock, host: _Exchange(sock, host, self._strangers, self._answer))
+    def start(self, address: Address, listening: socket.socket | None = None) -> Address:
+        """Start serving on the running loop, and return the bound address.  Raises OSError if binding fails.
+
+        Pass `listening` if a socket is already bound to that address.
+        """
+        listening = listening or listen(address)
+        listener = Listener(listening, lambda sock, host: _Exchange(sock, host, self._strangers, self._answer))
         arguments = listener.socket, asyncio.get_running_loop()
         self._running = listener, threading.Thread(target=self._stand_in, args=arguments, name="http", daemon=True)
         self._running[1].start()

@@ -19,6 +19,7 @@ class Replay:
     """Applies WAL records to a snapshot one at a time, in order, so that it needs no more memory than before.
 
     Contiguous batches are executed again.  Missing batches are later fetched from peers, like any other gap.
+    The batches that a resumed executor has already executed are only kept, for lagging peers and view changes.
     """
 
     def __init__(
@@ -47,7 +48,8 @@ class Replay:
         self._own_checkpoints: list[Authenticated[Checkpoint]] = []
         self._bodies: dict[tuple[Seq, Digest], HeldBatch] = {}  # those in memory; the others are read again
         self._committed: dict[Seq, CommittedBatch] = {}  # committed batches that are waiting behind a gap
-        self.passed: list[tuple[Seq, Digest]] = []  # the checkpoints passed, each with the local state's root
+        self._reached = min(snapshot.seq, execution.last_executed)  # the last batch that the replay has passed
+        self.has_gap = False  # the WAL is missing batches that a resumed executor has executed
         # The last batch whose results the replica may have revealed before the crash.  The replay may end earlier, if a
         # state was being fetched or the body of a batch is missing from the WAL.
         self.executed_at_most = snapshot.seq
@@ -87,7 +89,7 @@ class Replay:
                 vote = commits[0].message
                 self._note_executed(vote.seq)
                 body = self._body(vote.seq, vote.digest)  # None if the WAL was truncated between the two records
-                if body is not None and vote.seq > self._execution.last_executed:
+                if body is not None and vote.seq > self._reached:
                     self._committed[vote.seq] = CommittedBatch(body, commits)
             case effects.CheckpointTaken(checkpoint):
                 self._note_executed(checkpoint.message.seq)
@@ -121,6 +123,10 @@ class Replay:
             self._note_executed(certificate.seq)
             self._ordering.advance(certificate.seq)
             self._committed = {seq: batch for seq, batch in self._committed.items() if seq > certificate.seq}
+            covered = min(certificate.seq, self._execution.last_executed)
+            if covered > self._reached:
+                self._reached = covered
+                self.has_gap = True
             self._forget()
 
     def _known_body(self, seq: Seq, digest: Digest) -> HeldBatch | None:
@@ -132,15 +138,18 @@ class Replay:
 
     def _execute(self) -> None:
         execution = self._execution
-        while self._has_state and execution.can_continue:
-            following = self._committed.pop(execution.last_executed + 1, None)
-            if following is None:
+        while self._has_state and self._reached + 1 in self._committed:
+            seq = self._reached + 1
+            if seq <= execution.last_executed:
+                execution.executed_batches.add(self._committed.pop(seq))
+            elif execution.can_continue:
+                execution.execute(self._committed.pop(seq))
+                if seq % self._context.parameters.checkpoint_interval == 0:
+                    # The root is not compared with our vote.  If they differ, certificates will show which is wrong.
+                    execution.executor.checkpoint()
+            else:
                 break
-            execution.execute(following)
-            seq = execution.last_executed
-            if seq % self._context.parameters.checkpoint_interval == 0:
-                # The root is not compared with our own vote.  If they differ, certificates will show which is wrong.
-                self.passed.append((seq, execution.executor.checkpoint()))
+            self._reached = seq
         if self._held.is_full:
             waiting = [committed.batch for committed in self._committed.values()]
             held = (*self._ordering.log.bodies, *execution.executed_batches, *self._bodies.values(), *waiting)

@@ -21,6 +21,7 @@ from bft.consensus.equivocation import EquivocationDetector
 from bft.consensus.execution import Execution
 from bft.consensus.held_batches import HeldBatches
 from bft.consensus.ordering import Ordering
+from bft.consensus.ports import CheckpointTrees
 from bft.consensus.recovery.amnesia import AmnesiaGuard
 from bft.consensus.recovery.replay import Replay
 from bft.consensus.recovery.state_transfer import StateReplacement
@@ -61,15 +62,18 @@ class Recovery:
 
     # --- the stages of a restart
 
-    def restore(self, records: Iterable[Record], snapshot: CheckpointCertificate, *, is_lost: bool) -> None:
+    def restore(
+        self, records: Iterable[Record], snapshot: CheckpointCertificate, trees: CheckpointTrees, *, is_lost: bool
+    ) -> None:
         """Restore all parts from a snapshot and the WAL records written since.  See `Replica.recover`."""
         beginning = self._checkpoints.stable
         is_earlier = snapshot.seq < beginning.seq
         if snapshot.seq <= beginning.seq:  # use the epoch's beginning in the form that a VIEW-CHANGE carries
             snapshot = beginning
-        if not (is_earlier or is_lost):
+        paused_at = self._execution.last_executed  # 0 unless the previous process has handed its execution over
+        if not (is_earlier or is_lost or paused_at):
             self._execution.adopt(snapshot.seq)
-        if is_lost and snapshot.seq == 0:
+        if is_lost and snapshot.seq == 0 and not paused_at:
             self._replacement.await_checkpoint()
         self._ordering.advance(snapshot.seq)
         replay = Replay(
@@ -81,14 +85,16 @@ class Recovery:
             checkpoints=self._checkpoints,
             view_changes=self._view_changes,
             amnesia=self._amnesia,
-            has_state=not is_lost,
+            has_state=paused_at > 0 or not is_lost,
         )
         for record in records:
             self._equivocation.recall(record)
             replay.apply(record)
         replay.end()
+        if paused_at and (is_earlier or is_lost or replay.has_gap):  # after a crash, the disk would not lead there
+            self._checkpoints.fetched(min(paused_at, self._checkpoints.stable.seq))
         self._readable_from = replay.executed_at_most
-        self.passed_in_replay = replay.passed
+        self.passed_in_replay = [(seq, root) for seq, root in trees.roots().items() if seq > snapshot.seq]
         self._context.guilty.note_recorded(self._execution.executor.convictions)
 
     def resume_signing(self) -> None:

@@ -40,6 +40,14 @@ class UnprovenSegment(NamedTuple):
     size: int
 
 
+class PausedSegment(NamedTuple):
+    """The segment that execution was writing when it paused.  No peer has it, because all pause at the same batch."""
+
+    before: Edge | None  # None if the segment is not kept
+    leaves: list[bytes]
+    units: tuple[Edge, list[Digest]]
+
+
 class JournalDisk(NamedTuple):
     """The room for the journal on its file system."""
 
@@ -71,6 +79,14 @@ class JournalFiles(SegmentFiles, Protocol):
 
     def discard(self, first: Seq) -> None:
         """Remove an open segment, if it exists."""
+        ...
+
+    def set_aside(self, first: Seq) -> None:
+        """Close an open segment, but keep it for the next process.  Raises OSError on failure."""
+        ...
+
+    def reopen(self, first: Seq) -> int:
+        """Open the segment that was set aside, and return its size.  Raises OSError on failure."""
         ...
 
     def seal(self, first: Seq) -> None:
@@ -203,6 +219,25 @@ class KeptJournal:
             self._leaves.append(entry)
             if len(self._leaves) == self._interval:
                 self._finish(Head(begins, tuple(self._leaves)), before.extended(entry).root)
+
+    def pause(self) -> PausedSegment:
+        """Leave the segment in execution to the next process."""
+        before = None
+        if self._before is not None:
+            with self._writing():
+                self.files.set_aside(self._before.size + 1)
+                before = self._before
+        return PausedSegment(before, self._leaves, self._units)
+
+    def resume(self, paused: PausedSegment) -> None:
+        """Continue the segment that the previous process was writing."""
+        self._leaves = paused.leaves
+        self._units = paused.units
+        if paused.before is not None:
+            first = paused.before.size + 1
+            with self._writing():
+                self._table.put(_State.OPEN, first, self.files.reopen(first))
+                self._before = paused.before
 
     def _on_unit(self, node: Digest) -> None:
         """Collect a unit's hash.  Writing hashes before they are certified is safe: `HashFetch` replaces wrong ones."""

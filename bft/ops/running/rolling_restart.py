@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import Final
 
+from bft.common.config.cluster import KEY_VALUE
 from bft.common.releases.release import Release
 from bft.errors import BftError, ServiceError
 from bft.ops.directory import ClusterDirectory
@@ -86,7 +87,10 @@ class RollingRestart:
 
         Returns that replica, the verdict just before, and the monotonic time of the restart.
         """
-        deadline = time.monotonic() + self._supervisor.wait_max_s
+        wait_s = self._supervisor.wait_max_s
+        if self._cluster.config.service != KEY_VALUE:  # at a switch of releases, all replicas pause together
+            wait_s = max(wait_s, self._timeout_s)
+        deadline = time.monotonic() + wait_s
         announced = None
         while True:
             observations = observe(self._cluster, needs_root=True)

@@ -5,6 +5,7 @@ reveals stored data.
 """
 
 import asyncio
+import socket
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -12,7 +13,7 @@ from bft.common.config import Address
 from bft.common.config.status import ProcessStatus
 from bft.common.net.http import WAIT_MAX_S, Document, HttpServer
 from bft.common.net.strangers import Strangers
-from bft.common.net.tcp import cannot_listen
+from bft.common.net.tcp import cannot_listen, listen
 from bft.replica.supervisor import report_readiness
 
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -68,13 +69,15 @@ class MonitoringServer:
             obstacle=self._obstacle,
         )
 
-    async def start(self) -> None:
-        """Start serving.  Raises EnvironmentFailure if the address cannot be bound."""
+    async def start(self, inherited: socket.socket | None = None) -> socket.socket:
+        """Start serving, and return the listening socket.  Raises EnvironmentFailure if the address cannot be bound."""
         try:
-            self._server.start(self._address)
+            listening = inherited or listen(self._address)
+            self._server.start(self._address, listening)
         except OSError as error:
             raise cannot_listen("admin", self._address, error) from error
         self._reporting = asyncio.ensure_future(report_readiness(self._replica.why_not_ready))
+        return listening
 
     async def stop(self) -> None:
         """Stop serving.  It is safe to call this more than once."""

@@ -11,7 +11,7 @@ One pass through the loop is a *round*, which reads input, lets the core settle,
 """
 
 from collections.abc import Iterable
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from bft.common.codec import FrameMessage, Limits, MessageType
 from bft.consensus import effects as fx
@@ -23,6 +23,8 @@ from bft.consensus.scheduling.cost import UNIT_NS, Tenant
 from bft.consensus.timers import earliest
 from bft.execution.executor import BatchExecutor
 from bft.execution.governance.releases import subject_of
+from bft.execution.journal.kept import PausedSegment
+from bft.execution.paused import Paused
 from bft.protocol.messages import Authenticated, CheckpointCertificate, NewView, Request, RequestKind, ShortNewView
 from bft.protocol.parameters import MS, Parameters
 from bft.protocol.rejections import Rejection
@@ -50,6 +52,14 @@ NEED_NO_STATE: Final = frozenset({MessageType.INSPECT, MessageType.POLL, Message
 _FREQUENT: Final = frozenset({MessageType.PROPOSAL, MessageType.PREPARE, MessageType.COMMIT, MessageType.QUERY})
 _REQUEST: Final = MessageType.REQUEST
 _PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
+
+
+class PausedRounds(NamedTuple):
+    """The work that a process has done since its saved state, so that the next one need not execute it again."""
+
+    epoch: int
+    execution: Paused
+    segment: PausedSegment
 
 
 class Rounds:
@@ -112,15 +122,22 @@ class Rounds:
         *,
         is_salvaged: bool = False,
         is_lost: bool = False,
+        paused: PausedRounds | None = None,
     ) -> None:
         """Recover from the saved state and the WAL's records.
 
-        The replicated state must already contain the saved state, unless `is_lost` is true.
+        The replicated state must already contain the saved state, unless `is_lost` is true.  If the previous process
+        has `paused` in this epoch, execution continues from there.
         """
         self._is_lost = is_lost
         self.saves.on_recovered(saved)
         if is_salvaged and not is_lost:
             self.saves.want(saved.seq)  # saving the state completes the healing
+        if paused is not None and paused.epoch == self._executor.parameters.begins.epoch:
+            self._is_lost = False
+            self._executor.resume(paused.execution)
+            self.journal.kept.resume(paused.segment)
+        self._state.in_force.load_release()
         with self._state.checkpoints.replaying():
             self._core.recover(records, saved, is_lost=is_lost)
 
@@ -159,6 +176,20 @@ class Rounds:
         The messages of earlier rounds are still sent, but no further round may run.
         """
         self.outgoing.stop(self._core.last_record())
+
+    @property
+    def needs_new_process(self) -> bool:
+        """Whether to `pause` and `stop` now, because the next batch needs another release.
+
+        A wrong state is replaced first, because the next process would not know that it is wrong.
+        """
+        return self._executor.is_switching and not self._core.repairing
+
+    def pause(self) -> PausedRounds | None:
+        """Return the argument for the next process's `recover`.  The blocks must be committed, and no round follow."""
+        if not self._executor.last_executed:
+            return None
+        return PausedRounds(self._executor.parameters.begins.epoch, self._executor.pause(), self.journal.kept.pause())
 
     # --- one round
 

@@ -83,7 +83,7 @@ class DirectoryLock:
     """An exclusive lock on a data directory, held until `release` is called or the process exits."""
 
     def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
+        self.descriptor: Final = descriptor
 
     @classmethod
     def acquire(cls, directory: Path, *, rule: str = "only one instance of a replica may run at a time") -> Self:
@@ -112,8 +112,12 @@ class DirectoryLock:
             os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         return cls(descriptor)
 
+    def duplicate(self) -> "DirectoryLock":
+        """Return a copy.  The directory stays locked until both are released."""
+        return DirectoryLock(os.dup(self.descriptor))
+
     def release(self) -> None:
-        os.close(self._descriptor)
+        os.close(self.descriptor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +153,7 @@ class DataDirectory:
             snapshots.blocks.before_commit = self.journal.sync
         self.batches = batches  # None with `durability = "memory"`
         self._disk_space = DiskSpace(path)
-        self._lock = lock
+        self.lock: Final = lock
         self.wal = wal
         self.snapshots = snapshots  # None with `durability = "memory"`
 
@@ -185,12 +189,13 @@ class DataDirectory:
         identity: Identity,
         durability: Durability,
         limits: Limits,
+        lock: DirectoryLock | None = None,
     ) -> "tuple[DataDirectory, Recovered]":
         """Lock the directory, check it and recover its content.  `marker` is the path of the first-start marker.
 
-        Raises EnvironmentFailure, DataDirectoryError or StorageFailure.
+        Pass `lock` if it is already held.  Raises EnvironmentFailure, DataDirectoryError or StorageFailure.
         """
-        lock = DirectoryLock.acquire(path)
+        lock = lock or DirectoryLock.acquire(path)
         try:
             return cls._open(lock, path, Marker(marker), identity, durability, limits)
         except OSError as error:
@@ -267,7 +272,7 @@ class DataDirectory:
         if self.snapshots is not None:
             await asyncio.to_thread(self.snapshots.close)  # may be slow, and must not delay closing the connections
         self.journal.close()
-        self._lock.release()
+        self.lock.release()
 
 
 def _has_room_to_start(disk_space: DiskSpace) -> bool:

@@ -27,6 +27,7 @@ from bft.replica.storage.hash_file import HASHES, SparseFile
 JOURNAL: Final = "journal"  # in the data directory
 CHECKPOINT: Final = "checkpoint"
 _REPORTS: Final = "archives"
+_ASIDE: Final = "paused"  # an open segment on its way to the next process
 _OPEN: Final = ".open"
 _DIGITS: Final = 16
 _SEALED: Final = re.compile(rf"[0-9]{{{_DIGITS}}}")
@@ -147,6 +148,7 @@ class JournalWriter(JournalDirectory):
             file = self._open.get(first)
             if file is None:
                 self._make_directory()
+                (self.path / _ASIDE).unlink(missing_ok=True)  # left by a crash
                 file = self._open[first] = os.fdopen(files.create(self._path(first, _OPEN)), "wb", _BUFFER_BYTES)
             file.write(data)
         except OSError as error:
@@ -165,6 +167,15 @@ class JournalWriter(JournalDirectory):
                 file.close()
             with suppress(OSError):
                 self._path(first, _OPEN).unlink()
+
+    def set_aside(self, first: Seq) -> None:
+        self._close(first, self.path / _ASIDE)
+
+    def reopen(self, first: Seq) -> int:
+        path = self._path(first, _OPEN)
+        files.rename(self.path / _ASIDE, path)
+        self._open[first] = path.open("ab", _BUFFER_BYTES)
+        return self._open[first].tell()
 
     def seal(self, first: Seq) -> None:
         self._on_sealed(first, self._close(first, self._path(first)))

@@ -369,7 +369,8 @@ class Checker(HostObserver):
         if host.state.damaged and not core.last_executed:  # the snapshot is missing a block, so nothing is replayed
             self._recoverable[host.id] = 0
         # Batches that committed after the last batch of an epoch are in the WAL, too, and are never executed.
-        if core.last_executed < self._recoverable[host.id] and not core.is_over and not host.lacks_release:
+        is_switching = host.executor.is_switching  # the next process continues the replay, and is checked then
+        if core.last_executed < self._recoverable[host.id] and not (core.is_over or host.lacks_release or is_switching):
             wanted = self._recoverable[host.id]
             self._fail(
                 f"replica {host.id} recovered up to seq {core.last_executed}, "
@@ -380,7 +381,8 @@ class Checker(HostObserver):
         is_same = core.last_executed == seq >= self._parameters.begins.seq and not host.state.stray_value
         if is_same and core.state_root != root:
             self._fail(f"replica {host.id} recovered a different state at seq {seq} than it had before the crash")
-        self._recoverable[host.id] = core.last_executed
+        if not (is_switching or core.transferring):  # a fetched state can be handed over without having been saved
+            self._recoverable[host.id] = core.last_executed
         self._position[host.id] = core.last_executed
         self._resume_log(host, core.last_executed)
         if core.view < self._said.highest_view[host.id] and host.id not in self.amnesia.ever:

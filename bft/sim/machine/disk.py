@@ -95,6 +95,7 @@ class SimulatedDisk:
         self._durable: list[Entry] = []
         self._tail: list[Entry] = []  # the entries [synced, appended)
         self._begins: Seq = 0  # the checkpoint after which the current epoch began
+        self.first_blocks = MemoryBlockStore()  # as of the last pause; only read until a state has been saved
         self._index = wal.BatchIndex()
         self.read = RecordedBatches(self.records).read
 

@@ -27,7 +27,7 @@ from bft.replica.rounds.connections import REPLACED
 from bft.replica.rounds.epoch_end import Succession
 from bft.replica.rounds.ports import Ports
 from bft.replica.rounds.prober import PROBE_INTERVAL_NS
-from bft.replica.rounds.rounds import Rounds
+from bft.replica.rounds.rounds import PausedRounds, Rounds
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.behaviours.replica import ByzantineReplica
@@ -37,7 +37,7 @@ from bft.sim.machine.journal import journal_ports
 from bft.sim.machine.network import Address
 from bft.sim.machine.observed_state import ObservedExecutor, ObservedState
 from bft.sim.machine.processor import SENDING_NS, Processor
-from bft.sim.machine.releases import SimulatedReleases
+from bft.sim.machine.releases import ProcessReleases
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
@@ -220,7 +220,8 @@ class Host:
         if PREDECESSOR.code in note.needed or not note.approved:
             services[PREDECESSOR.code] = PREDECESSOR.service
         self.state.in_force.on_release_change = self._note_releases
-        self.state.in_force.use_releases(OwnRelease(installed.code), SimulatedReleases(services, installed.code))
+        releases = ProcessReleases(services, installed.code)
+        self.state.in_force.use_releases(OwnRelease(installed.code), releases, is_deferred=True)
 
     def _boot(self) -> None:
         self.clock = self._new_clock()
@@ -301,23 +302,26 @@ class Host:
     def start(self) -> None:
         """Start the replica for the very first time."""
         if self.core is not None and not self.is_serving:
+            self.state.in_force.load_release()
             self._serve(Start(nonce=self.incarnation + 1))
 
-    def restart(self, *, is_first: bool = False) -> None:
+    def restart(self, *, is_first: bool = False, paused: PausedRounds | None = None) -> None:
         """Start a new process, which recovers from the disk."""
         if self.core is not None or self.stopped or self.has_left or not self.has_arrived:
             return
         self._boot()
-        self._guarded(self._recover)
+        self._guarded(self._recover, paused)
         if self.up:
             self._observer.on_restart(self)
             self._serve(Start() if is_first else Start(nonce=self.incarnation + 1, amnesiac=self.disk.is_marked_lost))
 
-    def _recover(self) -> None:
+    def _recover(self, paused: PausedRounds | None) -> None:
         limits = Limits.of(self.parameters) if self._options.keyed else None
         records, certificate, saved = self.disk.recover(self.parameters.begins.seq, limits)
+        if paused is not None and saved is None:
+            self.state.open_blocks(self.disk.first_blocks)
         is_lost = saved is not None and not self.state.open_saved(certificate.seq, saved)
-        self.rounds.recover(records, certificate, is_salvaged=self.state.damaged, is_lost=is_lost)
+        self.rounds.recover(records, certificate, is_salvaged=self.state.damaged, is_lost=is_lost, paused=paused)
 
     def _serve(self, start: Start) -> None:
         self.is_serving = True
@@ -369,6 +373,16 @@ class Host:
             self.rounds.stop()
             self._synced(self.disk.appended, self._unsynced)
         self.crash()
+
+    def replace_process(self) -> None:
+        """Shut down cleanly, and hand the paused execution to a new process, as at a switch of releases."""
+        self.rounds.stop()
+        self._synced(self.disk.appended, self._unsynced)
+        paused = self.rounds.pause()
+        self._committed(self._to_commit(), set(self.disk.journal.unsynced))
+        self.disk.first_blocks = self.state.copy_blocks()
+        self.crash(loses_machine=True)  # the ports refuse nobody
+        self.restart(paused=paused)
 
     def stop(self, *, loses_machine: bool = False) -> None:
         """Crash the replica permanently."""
@@ -512,12 +526,17 @@ class Host:
         if self._scheduler.now_ns < self._busy_until_ns:
             self._run_at(self._busy_until_ns)
             return
+        if self.rounds.needs_new_process:
+            self.replace_process()
+            return
         count = self.rounds.count
         due_ns = self.rounds.run()
         self._frozen_ns = None
         if self._checks is not None and self.rounds.count > count:
             self._checks.on_round()
-        if self._options.changes and self.rounds.epoch_end.is_reached:
+        if self.rounds.needs_new_process:
+            self.wake()
+        elif self._options.changes and self.rounds.epoch_end.is_reached:
             self._carrier.on_epoch_ended(self)
             return
         if due_ns is not None:
@@ -724,13 +743,16 @@ class Host:
         self._head = certificate, name
 
     def commit(self) -> None:
+        delay_ns = int(self._scheduler.random.random() * 2 * self._options.snapshot_ns)
+        self._later(delay_ns, self._committed, self._to_commit(), set(self.disk.journal.unsynced))
+
+    def _to_commit(self) -> Saved | None:
         saved = self.disk.saved
         if self._head is not None:
             saved = self._head[0], self.state.on_disk(self._head[1])
         elif saved is not None:
             saved = saved[0], self.state.on_disk(saved[1].name, is_salvaged=saved[1].is_salvaged)
-        delay_ns = int(self._scheduler.random.random() * 2 * self._options.snapshot_ns)
-        self._later(delay_ns, self._committed, saved, set(self.disk.journal.unsynced))
+        return saved
 
     def _committed(self, saved: Saved | None, segments: set[Seq]) -> None:
         self.disk.journal.unsynced -= segments

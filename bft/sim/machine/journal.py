@@ -46,6 +46,7 @@ class MemoryJournal:
         self.lies: random.Random | None = None  # set for a faulty replica, whose reads are occasionally wrong
         self.on_sealed: Callable[[Seq], None] = lambda _: None
         self._open: dict[Seq, list[bytes]] = {}
+        self._aside: list[bytes] = []
         self.opened = self._open.keys()
         self._unproven: dict[Seq, tuple[Digest, bytes]] = {}
 
@@ -74,6 +75,13 @@ class MemoryJournal:
 
     def discard(self, first: Seq) -> None:
         self._open.pop(first, None)
+
+    def set_aside(self, first: Seq) -> None:
+        self._aside = self._open.pop(first)
+
+    def reopen(self, first: Seq) -> int:
+        self._open[first] = self._aside
+        return sum(map(len, self._aside))
 
     def seal(self, first: Seq) -> None:
         self._seal(first, b"".join(self._open.pop(first)))

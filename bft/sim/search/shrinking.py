@@ -28,6 +28,7 @@ _COUNTED = {  # field of SimOptions: name of the faults
     "rollbacks": "rollback",
     "damages": "damage",
     "low_disks": "low-disk",
+    "handovers": "handover",
     "planned_stops": "planned-stop",
     "power_losses": "power-loss",
     "holds": "hold",

@@ -3088,8 +3088,8 @@ MUTANTS = (
     Mutant(
         "release: code that is not approved executes",
         "bft/execution/in_force.py",
-        "self._load_error or self._objection",
-        "self._objection",
+        "self._loaded == wanted and not (self.obstacle or self.versions.is_retired)",
+        "not self.versions.is_retired",
     ),
     Mutant(
         "release: the old code is dropped before the switch is saved",
@@ -3153,7 +3153,10 @@ MUTANTS = (
     Mutant("ready: a recovering peer counts as a voter", "bft/consensus/voters.py", " and status.clock_ns", ""),
     Mutant("ready: a silent peer counts as a voter", "bft/consensus/voters.py", "heard_ns > since_ns and ", ""),
     Mutant(
-        "restart: the WAL is executed without the first state", _RECOVERY, "has_state=not is_lost", "has_state=True"
+        "restart: the WAL is executed without the first state",
+        _RECOVERY,
+        "has_state=paused_at > 0 or not is_lost",
+        "has_state=True",
     ),
     Mutant("users: any client may name one", "bft/service/typed.py", "ctx.require(ACT_FOR_USERS)", "pass"),
     Mutant("index: an old entry stays", "bft/service/tables.py", "if new.get(index) != value:", "if False:"),

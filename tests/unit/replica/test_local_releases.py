@@ -1,4 +1,4 @@
-"""A replica imports one release at a time, and trusts only the digest of a file."""
+"""A replica imports only one release, and trusts only the digest of a file."""
 
 import sys
 from collections.abc import Iterator
@@ -9,6 +9,7 @@ from typing import Any, get_args, get_type_hints
 
 import pytest
 
+from bft.common.config import Durability
 from bft.common.releases.kept import keep, kept_at
 from bft.common.releases.release import Release
 from bft.protocol.contract.loader import ServiceNotFound
@@ -29,30 +30,56 @@ OLD, NEW = [Release.of_files("lending", {b"": SOURCE % days}) for days in (1, 2)
 
 
 @pytest.fixture
-def releases(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalReleases]:
+def durability() -> Durability:
+    return Durability.FSYNC
+
+
+@pytest.fixture
+def releases(durability: Durability, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalReleases]:
     """NEW is installed, and the data directory keeps OLD."""
     (tmp_path / "new.zip").write_bytes(NEW.as_zip())
     monkeypatch.setenv("BFT_RELEASE_PATH", str(tmp_path / "new.zip"))
     keep(tmp_path, OLD)
     cluster = SimpleNamespace(service="lending:Library", service_options={}, release=OLD.digest)
-    config: Any = SimpleNamespace(cluster=cluster, data=tmp_path)
+    config: Any = SimpleNamespace(cluster=cluster, data=tmp_path, durability=durability)
     with closing(LocalReleases(config)) as local:
         yield local
 
 
-def test_imports_and_forward_references_resolve_to_the_loaded_release(releases: LocalReleases) -> None:
-    days = []
-    for release in (NEW, OLD, NEW, OLD):
-        releases.load(release.digest)
-        loan, _ = get_args(get_type_hints(sys.modules["lending"].lend)["loan"])
-        days.append(loan().days)
-    assert days == [2, 1, 2, 1]
+def test_nothing_is_imported_before_a_state_names_its_release(releases: LocalReleases) -> None:
+    releases.first_service()
+    releases.installed_declarations(1)
+    assert "lending" not in sys.modules
+
+
+def test_the_release_in_force_is_imported_instead_of_the_installed_one(releases: LocalReleases) -> None:
+    releases.load(OLD.digest)
+    loan, _ = get_args(get_type_hints(sys.modules["lending"].lend)["loan"])
+    assert loan().days == 1
+
+
+def test_a_failed_import_is_not_repeated_and_rules_out_any_other(
+    releases: LocalReleases, tmp_path: Path, capsys
+) -> None:
+    broken = Release.of_files("lending", {b"": b"print('an effect'); import a_missing_library"})
+    keep(tmp_path, broken)
+    for _ in range(2):
+        with pytest.raises(ServiceNotFound, match=r"a_missing_library.*restart"):
+            releases.load(broken.digest)
+    assert (capsys.readouterr().out, releases.imported) == ("an effect\n", broken.digest)
+
+
+@pytest.mark.parametrize("durability", [Durability.MEMORY])
+def test_a_replica_without_a_disk_runs_only_the_installed_release(releases: LocalReleases) -> None:
+    assert releases.available() == [NEW.digest]
+    with pytest.raises(ServiceNotFound, match="only the installed release"):
+        releases.require(OLD.digest)
 
 
 def test_other_code_under_the_name_of_a_release_is_not_loaded(releases: LocalReleases, tmp_path: Path) -> None:
     kept_at(tmp_path, OLD.digest).write_bytes(NEW.as_zip())
     with pytest.raises(ServiceNotFound, match="BFT_RELEASE_PATH"):
-        releases.load(OLD.digest)
+        releases.require(OLD.digest)
 
 
 def test_a_damaged_copy_is_rewritten_from_memory(releases: LocalReleases, tmp_path: Path) -> None:

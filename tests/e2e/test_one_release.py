@@ -1,0 +1,180 @@
+"""A replica's process imports one release, and hands its execution to a new process at a switch."""
+
+import asyncio
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import bft.sync
+from bft.client import connect
+from bft.common.releases.inspection import inspect_release
+from bft.errors import ExitCode
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.versions import Versions
+from bft.ops.directory import ClusterDirectory
+from bft.ops.governance.approvals import Administrator
+from bft.ops.machines import launcher
+from bft.ops.releases import command_with
+from bft.ops.status.observation import observe
+from bft.protocol.rules.versions import NEWEST
+from tests.e2e.harness import (
+    ProcessCluster,
+    causes_of_view_changes,
+    kill,
+    load,
+    make,
+    set_protocol,
+    stop,
+    wait_until,
+)
+from tests.e2e.till import SERVICE, SOURCE, beside_a_client
+from tests.helpers.releases import code_digest
+
+pytestmark = pytest.mark.e2e
+STEPS = {"before the commit": "os.rename paused", "before the exec": "os.exec", "after the exec": "till"}
+FILL_DISK = "os.system(f'cd {HOME}/data && rm reserve && cat /dev/zero > filler 2> /dev/null')"
+
+
+@pytest.fixture
+def till(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ProcessCluster]:
+    """A cluster that has not run yet, on which a successor with one more comment is installed."""
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code/till.py").write_text(SOURCE)
+    monkeypatch.setenv("BFT_RELEASE_PATH", str(tmp_path / "code"))
+    cluster = make(tmp_path / "c", "--service", SERVICE)
+    (tmp_path / "code/till.py").write_text(f"{SOURCE}# Reviewed.\n")
+    yield cluster
+    stop(cluster)
+
+
+def start(till: ProcessCluster, interval: int = 32) -> None:
+    set_protocol(till, request_timeout_ms=20_000, checkpoint_interval=interval, window=2 * interval)
+    till.up()
+    with bft.sync.connect(till.directory, timeout=60) as client:
+        client.put(b"before", bytes(range(256)) * 400)
+
+
+def approve(till: ProcessCluster) -> None:
+    """Approve the successor, without waiting for the switch as `bft cluster upgrade` does."""
+    code = inspect_release(SERVICE)
+
+    async def enact() -> None:
+        assert code.release is not None
+        command = command_with(code.release.digest, code.declarations(1), Versions(NEWEST, 1))
+        async with Administrator.open(till.directory, timeout_s=60) as owner:
+            await owner.admin.publish(code.release.encode())
+            await owner.enact(CommandKind.RELEASE, command.encode())
+
+    asyncio.run(enact())
+
+
+def log_of(till: ProcessCluster, replica: int) -> str:
+    return (till.replica(replica) / launcher.LOG_FILE).read_text()
+
+
+def assert_all_agree_on_the_successor(till: ProcessCluster) -> None:
+    """Also replay the journal, whose open segment all replicas had to hand over."""
+
+    def agree() -> bool:
+        statuses = [each.status for each in observe(ClusterDirectory.open(till.directory), needs_root=True)]
+        running = {each.release and each.release.may_execute and each.release.running for each in statuses}
+        return running == {code_digest(SERVICE)} and len({each.state_root for each in statuses}) == 1
+
+    with bft.sync.connect(till.directory, timeout=60) as client:
+        assert client.get(b"before") is not None
+        client.put(b"after", b"")
+    wait_until(agree)
+    archive = till.directory.parent / "archive"
+    till.bft("journal", "sync", archive, "--fresh", "--cluster", till.directory)
+    till.bft("journal", "replay", archive, "--cluster", till.directory)
+
+
+def test_calls_a_watch_a_lock_and_the_view_survive_a_switch(till: ProcessCluster) -> None:
+    start(till)
+    pids = [till.pid(replica) for replica in range(4)]
+    asyncio.run(beside_a_client(till.directory, lambda: till.bft("cluster", "upgrade", till.directory)))
+    assert_all_agree_on_the_successor(till)
+    assert [till.pid(replica) for replica in range(4)] == pids
+    assert [log_of(till, replica).count("starting a new process") for replica in range(4)] == [1] * 4
+    assert causes_of_view_changes(till) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM"])
+def test_a_signal_to_all_replicas_during_a_switch_stops_them_and_loses_nothing(
+    till: ProcessCluster, step: str, name: str
+):
+    start(till)
+    kill(till, 3)  # so that each of the others is needed, and reaches the switch
+    for replica in range(3):
+        (till.replica(replica) / "mishap").write_text(f"{STEPS[step]}\nos.kill(os.getpid(), signal.{name})")
+    approve(till)
+    wait_until(lambda: not any(launcher.find(till.replica(replica)) for replica in range(3)))
+    till.up()
+    assert_all_agree_on_the_successor(till)
+
+
+@pytest.mark.slow
+def test_a_replica_whose_disk_is_full_at_the_switch_continues_once_there_is_space(till: ProcessCluster) -> None:
+    data = till.replica(3) / "data"
+    mounted = subprocess.run(
+        ["mount", "-t", "tmpfs", "-o", "size=400m", "none", data], capture_output=True, check=False
+    )
+    if mounted.returncode:
+        pytest.skip(f"mount is not allowed here: {mounted.stderr.decode().strip()}")
+    try:
+        start(till)
+        (till.replica(3) / "mishap").write_text(f"{STEPS['before the commit']}\n{FILL_DISK}")
+        approve(till)
+        wait_until(lambda: launcher.find(till.replica(3)) is None)
+        assert "free disk space, then start it again" in log_of(till, 3).splitlines()[-1]
+        (data / "filler").unlink()
+        till.up()
+        assert_all_agree_on_the_successor(till)
+    finally:
+        subprocess.check_call(["umount", "--lazy", data])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_wiped", [False, True], ids=["lagging", "wiped"])
+def test_a_state_transfer_across_a_switch_starts_one_new_process(till: ProcessCluster, is_wiped: bool) -> None:
+    start(till, interval=8)
+    kill(till, 3)
+    approve(till)
+    wait_until(
+        lambda: len(list((till.replica(0) / "data/releases").iterdir())) == 1 and "new process" in log_of(till, 0)
+    )
+    till.bft("backup", till.directory, "--fresh", "--out", till.directory.parent / "backup")
+    stop(till)  # the peers forget the batches before their checkpoint
+    if is_wiped:
+        shutil.rmtree(till.replica(3) / "data")
+    till.up()
+    assert_all_agree_on_the_successor(till)
+    assert log_of(till, 3).count("starting a new process") == 1
+    assert "state received" in log_of(till, 3)
+
+
+@pytest.mark.slow
+async def test_a_rolling_restart_waits_for_a_switch_and_fails_no_call(till: ProcessCluster) -> None:
+    await asyncio.to_thread(start, till)
+    for replica in range(4):
+        (till.replica(replica) / "mishap").write_text(f"{STEPS['before the exec']}\nimport time; time.sleep(5)")
+    async with connect(till.directory, timeout=60) as client, load(client, concurrency=1) as seen:
+        await asyncio.to_thread(approve, till)
+        await asyncio.to_thread(wait_until, lambda: not (till.replica(0) / "mishap").exists())
+        await asyncio.to_thread(till.bft, "cluster", "restart", till.directory)
+        await seen.grows(by=20)
+    await asyncio.to_thread(assert_all_agree_on_the_successor, till)
+
+
+@pytest.mark.slow
+def test_a_cluster_without_disks_refuses_a_successor(till: ProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setenv("BFT_DURABILITY", "memory")
+        patch.setenv("BFT_RELEASE_PATH", str(next((till.directory / "releases").iterdir())))
+        start(till)
+    assert 'durability = "memory"' in till.bft("cluster", "upgrade", till.directory, code=ExitCode.SERVICE)

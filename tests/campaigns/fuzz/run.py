@@ -4,9 +4,9 @@ Each seed draws a service with three successors, and a history for it.  The exit
 """
 
 import argparse
+import os
 import secrets
 import sys
-import time
 from collections import Counter
 from itertools import count
 
@@ -20,7 +20,8 @@ from tests.campaigns.fuzz.search import Run
 
 
 def _cpu_s(other: OtherProcess) -> float:
-    return time.process_time() + other.cpu_s()
+    own = os.times()  # a replay runs in child processes
+    return own.user + own.system + own.children_user + own.children_system + other.cpu_s()
 
 
 def _campaign(first: int, budget_s: float, other: OtherProcess, *, keep_going: bool) -> int:

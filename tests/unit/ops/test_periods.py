@@ -41,6 +41,7 @@ def restored_root(cluster: Till) -> bytes:
         return found.snapshot.root
 
 
+@pytest.mark.essential
 def test_a_release_that_returns_is_not_affected_by_earlier_imports(tmp_path):
     cluster = Till(tmp_path, FIRST)
     cluster.add()

@@ -6,6 +6,7 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -166,6 +167,32 @@ def test_a_syntax_error_is_shown_and_loses_nothing(author: Author) -> None:
     author.save(SOURCE)
     wait_until(lambda: "ready" in author.shown)
     assert author.texts() == ["milk", "tea"]
+
+
+def test_no_version_sees_the_effects_of_importing_another(author: Author) -> None:
+    counting = "import sys; sys.imports = getattr(sys, 'imports', 0) + 1\n"
+    counting += SOURCE.replace(RETURN, "return sys.imports")
+    author.save(counting)
+    assert "not loaded" in author.save(counting + "1 / 0")
+    assert author.bft("call add text=milk") == "1"
+    author.save(counting + "# a comment")
+    assert author.bft("call add text=tea") == "1"
+
+
+@pytest.mark.slow
+def test_calls_during_saves_are_executed_once_while_a_timer_is_always_due(author: Author) -> None:
+    restless = SOURCE.replace("self.notes.delete(ctx, number)", "self.drop.schedule(ctx, ctx.now, number)")
+    versions = [f"{restless}    version = {version}" for version in (2, 3, 1)]
+    author.save(restless)
+    author.bft(f"call remove number={author.bft('call add text=0')}")
+    sent = 1
+    with bft.sync.connect(author.cluster.directory, timeout=120) as client, ThreadPoolExecutor(1) as editor:
+        saving = editor.submit(lambda: list(map(author.save, versions)))
+        while not saving.done() and sent < 1000:
+            client.call(b'["add",{"text":"%d"}]' % sent)
+            sent += 1
+    assert all("loaded Notes" in shown for shown in saving.result())
+    assert author.texts() == list(map(str, range(sent)))
 
 
 def test_a_second_file_is_reloaded_too(author: Author) -> None:

@@ -66,8 +66,6 @@ def dev(
     This is a single replica that listens on loopback. It tolerates no fault, so use it only for development.
     """
     require_linux()
-    import asyncio
-
     with needing_extra("dev"):
         from bft.cli.dev.server import Options, page_port, serve
         from bft.cli.dev.terminal import configure_logging, exit_at_signals
@@ -90,7 +88,4 @@ def dev(
         port=port,
         reset=reset,
     )
-    try:
-        asyncio.run(serve(options, click.echo))
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
+    serve(options, click.echo)

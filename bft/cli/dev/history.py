@@ -9,6 +9,8 @@ from msgspec import Struct
 
 from bft.errors import DataDirectoryError
 
+HISTORY_FILE: Final = "calls.jsonl"
+
 
 class Step(Struct, frozen=True):
     """One call, or the timers of one batch, with everything that its context depended on."""

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final
 
 from bft.client import connect
-from bft.gateways.http.interface import HttpInterface
 from bft.gateways.http.run import SERVING, listening
 from bft.gateways.listener import GatewayListener
 
@@ -29,10 +28,10 @@ class _OwnPageListener(GatewayListener):
 
 
 @asynccontextmanager
-async def serving_page(directory: Path, identity: str, address: str) -> AsyncIterator[HttpInterface]:
+async def serving_page(directory: Path, identity: str, address: str) -> AsyncIterator[None]:
     """Serve the gateway and the page for the duration of the block.  Raises BftError."""
     async with (
         connect(directory, identity=identity, settings=SERVING) as client,
-        listening(client, _OwnPageListener(address, None), pages=_PAGES) as interface,
+        listening(client, _OwnPageListener(address, None), pages=_PAGES),
     ):
-        yield interface
+        yield

@@ -1,40 +1,35 @@
-"""Creates the directory of `bft dev`, and runs its replica and its gateway."""
+"""Creates the directory of `bft dev`, and runs each version of the source in a process of its own."""
 
-import asyncio
 import shutil
 import socket
-from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from bft.cli.dev.history import History
-from bft.cli.dev.source import Source
-from bft.cli.dev.state import DevState
-from bft.cli.dev.terminal import silenced
+from bft.cli.dev.history import HISTORY_FILE
+from bft.cli.dev.replica import CHECKPOINT_INTERVAL, run_version
+from bft.cli.dev.source import NotLoaded, Source
+from bft.cli.dev.terminal import end_children, silenced
 from bft.client.identity import DEVELOPMENT_MARKER
-from bft.common.config import load_replica
-from bft.common.config.cluster import KEY_VALUE
-from bft.common.config.replica import Durability
 from bft.common.config.settings import Option
+from bft.common.releases.child import Child, ChildFailed
 from bft.errors import ApplicationError, ConfigurationError, InvalidArgument
 from bft.execution.governance.policy import Policy, Rule
 from bft.execution.governance.versions import Versions
-from bft.ops.directory import CLUSTER_FILE, replica_directory
+from bft.ops.directory import CLUSTER_FILE
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
 from bft.ops.progress import Report
 from bft.protocol.contract.grants import ALL_TABLES, ROOT
-from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.rules.versions import NEWEST
-from bft.replica.node import Node
 from bft.replica.storage.directory import DirectoryLock
 from bft.replica.storage.scratch import scratch_directory
 
-_HISTORY: Final = "calls.jsonl"
 _PAGE_PORT: Final = 8000
 _READER: Final = "table-reader"
 
@@ -52,43 +47,66 @@ class Options:
     reset: bool
 
 
-async def serve(options: Options, report: Report) -> None:
-    """Serve until cancelled.  Raises BftError or OSError."""
+def serve(options: Options, report: Report) -> None:
+    """Serve until a signal ends the process.  Raises BftError or OSError."""
     policy = _policy(options.grants)
     source = Source(options.service, options.service_options, report)
     directory = options.directory
-    async with AsyncExitStack() as stack:
+    page = _page(options)
+    with ExitStack() as stack:
         stack.callback(_claim(directory).release)
+        stack.callback(end_children)
         if options.reset:
-            (directory / _HISTORY).unlink(missing_ok=True)
-        history = History(directory / _HISTORY)
+            (directory / HISTORY_FILE).unlink(missing_ok=True)
         report("for development only: this is a single replica, which tolerates no fault")
-        versions = source.versions()
-        service = _with_open_topics(await anext(versions))
-        _found(options, policy, source.digest)
-        state = DevState(service, history, report)
-        node = _new_node(directory, state)
-        stack.push_async_callback(node.close)
-        state.rebuild(service)
-        node.bind()
-        tasks = await stack.enter_async_context(asyncio.TaskGroup())
-        tasks.create_task(node.run())
+        running: Child | None = None
+        for has_changed in source.watch():
+            if running is not None and running.has_answered:
+                running.receive()  # raises the error that has ended it
+            if not has_changed:
+                continue
+            new = Child(partial(run_version, source, directory, page, report))
+            if not _has_loaded(new, source, report):
+                new.close()
+                report("not loaded: correct the file and save it; no data is lost")
+                continue
+            if running is None:
+                _found(options, policy, source.digest)
+                _order(new, "start")
+                _report_ready(options, report)
+            else:
+                _order(running, "stop")
+                running.close()
+                _order(new, "start")
+            running = new
 
-        gateway = None
-        if options.port is not None:
-            from bft.cli.dev.page import serving_page
 
-            address = f"127.0.0.1:{options.port}"
-            gateway = await stack.enter_async_context(serving_page(directory, options.identity, address))
-            report(f"try it in a browser: http://{address}/")
-        report(f"ready; in another terminal, run: export BFT_CLUSTER={quote(str(directory))}")
-        async for service in versions:
-            try:
-                state.rebuild(_with_open_topics(service))
-            except ValueError as error:
-                report(f"not loaded: {error}; start the command again")
-            if gateway is not None:
-                gateway.forget_interface()
+def _has_loaded(version: Child, source: Source, report: Report) -> bool:
+    try:
+        source.report_new(version.receive())
+    except (NotLoaded, ChildFailed) as error:
+        report(str(error))
+        return False
+    return True
+
+
+def _order(version: Child, step: str) -> None:
+    version.send(step)
+    version.receive()
+
+
+def _page(options: Options) -> Callable[[], AbstractAsyncContextManager[None]]:
+    if options.port is None:
+        return nullcontext
+    from bft.cli.dev.page import serving_page
+
+    return partial(serving_page, options.directory, options.identity, f"127.0.0.1:{options.port}")
+
+
+def _report_ready(options: Options, report: Report) -> None:
+    if options.port is not None:
+        report(f"try it in a browser: http://127.0.0.1:{options.port}/")
+    report(f"ready; in another terminal, run: export BFT_CLUSTER={quote(str(options.directory))}")
 
 
 def page_port() -> int:
@@ -123,13 +141,6 @@ def _policy(grants: Sequence[tuple[str, str]]) -> Policy:
         raise InvalidArgument(f"invalid --grant: {error.message}") from error
 
 
-def _with_open_topics(service: StateMachine) -> StateMachine:
-    """Let everybody subscribe unless the service decides that itself, as in a cluster without access control."""
-    if type(service).may_subscribe is StateMachine.may_subscribe:
-        service.may_subscribe = lambda *_: True  # type: ignore[method-assign]
-    return service
-
-
 def _found(options: Options, policy: Policy, digest: str) -> None:
     """Replace the directory's cluster with an empty one on free loopback ports.  The clients keep their keys."""
     directory = options.directory
@@ -140,6 +151,7 @@ def _found(options: Options, policy: Policy, digest: str) -> None:
         service=f"{options.service}@{digest}",
         service_options=options.service_options,
         policy=policy,
+        protocol={"checkpoint_interval": CHECKPOINT_INTERVAL},
         versions=Versions(NEWEST, 1),
     )
     with scratch_directory(directory) as scratch:
@@ -149,10 +161,3 @@ def _found(options: Options, policy: Policy, digest: str) -> None:
         for made in sorted((scratch / "new").iterdir(), key=lambda each: each.name == CLUSTER_FILE):
             shutil.rmtree(directory / made.name, ignore_errors=True)
             made.replace(directory / made.name)
-
-
-def _new_node(directory: Path, state: DevState) -> Node:
-    """Create the replica as one of the built-in service, so that it leaves the choice of the code to `state`."""
-    config = load_replica(replica_directory(directory, 0), {})  # the environment could make it listen elsewhere
-    cluster = replace(config.cluster, service=KEY_VALUE, release="", service_options={})
-    return Node(replace(config, cluster=cluster, durability=Durability.OS), make_state=lambda _: state)

@@ -2,11 +2,11 @@
 
 import importlib
 import sys
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from watchfiles import awatch
+from watchfiles import watch
 
 from bft.cli.dev.terminal import traceback_of
 from bft.common.releases.check import check_release
@@ -17,9 +17,12 @@ from bft.errors import ConfigurationError
 from bft.ops.progress import Report
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import StateMachine
-from bft.service.typed import resolve_types
 
 _LOOK_MS: Final = 1000  # also without an event, which a shared or remote file system may not send
+
+
+class NotLoaded(Exception):
+    """Raised when a version of the source cannot run.  The message is ready to be shown."""
 
 
 class Source:
@@ -43,26 +46,20 @@ class Source:
         self.digest: Final = found.digest
         self._folder: Final = found.folder
         self._is_package: Final = b"" not in found.files
-        self._code: LoadedService | None = None
         self._warnings: list[str] = []
         sys.path.append(str(self._folder))
         sys.dont_write_bytecode = True  # Python would not notice a second change of a file within a second
 
-    async def versions(self) -> AsyncIterator[StateMachine]:
-        """Yield the service now, and after each change.  Code that cannot be loaded is only reported."""
+    def watch(self) -> Iterator[bool]:
+        """Yield whether the source has changed: now, after each save, and at least once a second."""
         watched = self._folder / top_level_of(self._name) if self._is_package else self._folder
-        events = awatch(watched, recursive=self._is_package, rust_timeout=_LOOK_MS, yield_on_timeout=True)
-        loaded = None
+        events = watch(watched, recursive=self._is_package, rust_timeout=_LOOK_MS, yield_on_timeout=True)
+        previous = None
         while True:
             current = self._read()
-            if current != loaded:
-                loaded = current
-                service = self._load(*current)
-                if service is not None:
-                    yield service
-                else:
-                    self._report("not loaded: correct the file and save it; no data is lost")
-            await anext(events)
+            yield current != previous
+            previous = current
+            next(events)
 
     def _read(self) -> tuple[Release | None, dict[str, Release | None]]:
         """Return the release, and the modules beside it that it imports, directly or through each other."""
@@ -77,25 +74,22 @@ class Source:
                 waiting.append(libraries[name])
         return release, libraries
 
-    def _load(self, release: Release | None, libraries: Mapping[str, object]) -> StateMachine | None:
-        if self._code is not None:
-            self._code.close()
-        for module in [name for name in sys.modules if name.partition(".")[0] in libraries]:
-            del sys.modules[module]
+    def load(self) -> tuple[StateMachine, list[str]]:
+        """Import the source into this process, and return the service with its warnings.  Raises NotLoaded."""
         importlib.invalidate_caches()
         try:
-            self._code = LoadedService(self._name, release, in_place=True)
-            resolve_types(self._code.cls)  # it keeps running if the next version cannot be loaded
-            defects, warnings = check_release(release, self._code.cls)
-            if reasons := self._code.objections or defects:
-                self._report(f"error: {reasons[0]}")
-                return None
-            service = self._code.create(self._options)
+            # In place, so that every traceback names the files that the author edits.
+            code = LoadedService(self._name, find_release(self._name, self._folder), in_place=True)
+            defects, warnings = check_release(code.release, code.cls)
+            if reasons := code.objections or defects:
+                raise NotLoaded(f"error: {reasons[0]}")
+            return code.create(self._options), warnings
         except (ServiceNotFound, SystemExit) as error:
-            self._report(traceback_of(error.__cause__ or error))
-            return None
+            raise NotLoaded(traceback_of(error.__cause__ or error)) from None
+
+    def report_new(self, warnings: list[str]) -> None:
+        """Report the warnings that the previous version did not have."""
         for line in warnings:
             if line not in self._warnings:
                 self._report(f"warning: {line}")
         self._warnings = warnings
-        return service

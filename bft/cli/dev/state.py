@@ -1,9 +1,10 @@
 """The replicated state of `bft dev`, which shows and records each call, and rebuilds its data for new code.
 
 The rebuild changes the state outside any batch.  That is possible only because there is no other replica to agree with.
-Sessions are not touched, so clients stay connected.
+Sessions are not touched, so clients continue.
 """
 
+import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
@@ -33,10 +34,11 @@ _policy_of: Final = cache(Policy.decode)
 
 
 class DevState(CheckedState):
-    """Call `rebuild` once the replica has been created, and after each change of the code."""
+    """Call `rebuild` once the replica has been created."""
 
     def __init__(self, service: StateMachine, history: History, report: Report) -> None:
         super().__init__(service)
+        self.in_force.known_versions = Versions(NEWEST, sys.maxsize)  # the saved state may have any version
         self._history: Final = history
         self._report: Final = report
         self._highest_offset = 0  # during a rebuild: subscribers accept no event that lies beyond the position
@@ -82,10 +84,9 @@ class DevState(CheckedState):
 
     # --- new code
 
-    def rebuild(self, service: StateMachine) -> None:
-        """Replace the service, run all earlier calls again, and report those that fail.  Raises ValueError."""
-        self.in_force.use_service(service)
-        self.in_force.known_versions = Versions(NEWEST, service.version)
+    def rebuild(self) -> str:
+        """Run all earlier calls again, report those that fail, and return a summary."""
+        self.in_force.known_versions = Versions(NEWEST, self.calls.service.version)
         self.in_force.use_versions(self.in_force.known_versions)
         present = self._here()
         self._clear()
@@ -100,7 +101,7 @@ class DevState(CheckedState):
         self.calls.on_bug = lambda bug: self._report(traceback_of(bug))
         self._move_to(replace(present, now_ns=max(present.now_ns, self.position.now_ns)))
         self.position.offset = max(present.offset, self._highest_offset)
-        self._report_outcomes(outcomes, bugs)
+        return self._report_outcomes(outcomes, bugs)
 
     def _clear(self) -> None:
         self._store.delete_service_data()
@@ -149,7 +150,7 @@ class DevState(CheckedState):
         )
         return "" if is_ok(result) else call_line(step.client_name, operation, result)
 
-    def _report_outcomes(self, outcomes: list[str], bugs: list[BaseException]) -> None:
+    def _report_outcomes(self, outcomes: list[str], bugs: list[BaseException]) -> str:
         failures = [line for line in outcomes if line]
         if bugs:
             self._report(traceback_of(bugs[-1]))
@@ -159,7 +160,7 @@ class DevState(CheckedState):
         summary = f"loaded {type(self.calls.service).__name__}: {outcomes.count('')} of {calls} earlier calls succeed"
         if failures:
             summary += "; the others are tried again at each save, until you start with --reset"
-        self._report(summary)
+        return summary
 
 
 def _is_endless(bugs: list[BaseException]) -> bool:

@@ -2,6 +2,7 @@
 
 import io
 import logging
+import multiprocessing
 import os
 import signal
 import site
@@ -25,6 +26,7 @@ from bft.protocol.contract.canonical import readable_call
 from bft.protocol.contract.results import Ok, decode_result
 
 _OURS: Final = (f"{BFT_FOLDER}/", "<frozen ", str(Path(logging.__file__).parents[1] / "importlib"))
+_ENDING_S: Final = 5.0
 _SHOWN_MAX: Final = 200  # characters of a call, and of a result
 
 
@@ -71,10 +73,20 @@ def _without_our_notes(_: object, level: str, event: EventDict) -> EventDict:
     return event
 
 
+def end_children() -> None:
+    """End the processes that run the source, after giving each a moment to say where it is."""
+    for child in multiprocessing.active_children():
+        child.terminate()
+        child.join(_ENDING_S)
+        child.kill()
+
+
 def exit_at_signals() -> None:
     """End the process immediately at SIGINT or SIGTERM.  Nothing is left to save, and the service may never return."""
 
     def stop(_number: int, frame: FrameType | None) -> None:
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # Ctrl-C reaches the parent too, which passes it on
+        end_children()
         for own in traceback.extract_stack(frame)[1:]:
             if is_authors(own.filename):
                 os.write(2, f"stopped at {own.filename}:{own.lineno}, in {own.name}\n".encode())

@@ -73,6 +73,11 @@ class Child:
         with suppress(ConnectionError):  # the child has ended, and `receive` says why
             self._connection.send_bytes(pickle.dumps(message))
 
+    @property
+    def has_answered(self) -> bool:
+        """Whether `receive` would return or raise immediately."""
+        return self._connection.poll()
+
     def receive(self, timeout_s: float | None = None) -> Any:
         """Return the next message, or raise what `work` has raised.  Raises ChildFailed if the child ends or hangs."""
         if timeout_s is not None and not self._connection.poll(timeout_s):

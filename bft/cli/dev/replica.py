@@ -1,0 +1,99 @@
+"""The process in which `bft dev` runs one version of the source, with the replica and the gateway.
+
+It stops at a saved checkpoint.  The next process therefore has the clients' sessions, and no batch to execute again.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from bft.cli.dev.history import HISTORY_FILE, History
+from bft.cli.dev.source import Source
+from bft.cli.dev.state import DevState
+from bft.cli.dev.terminal import exit_at_signals
+from bft.common.config import load_replica
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.config.replica import Durability
+from bft.common.releases.child import Parent
+from bft.ops.directory import replica_directory
+from bft.ops.progress import Report
+from bft.protocol.contract.state_machine import StateMachine
+from bft.replica.node import Node
+
+CHECKPOINT_INTERVAL: Final = 2  # so that the next checkpoint is never far
+_POLL_S: Final = 0.005
+
+
+def run_version(
+    source: Source,
+    directory: Path,
+    page: Callable[[], AbstractAsyncContextManager[None]],
+    report: Report,
+    parent: Parent,
+) -> None:
+    """Load the source and send its warnings.  Start at the parent's first message, and stop at its second."""
+    exit_at_signals()
+    sys.stdin = open(0, closefd=False)  # noqa: SIM115 (multiprocessing has closed it, but a breakpoint needs it)
+    service, warnings = source.load()
+    parent.send(warnings)
+    parent.receive()
+    try:
+        asyncio.run(_serve(_with_open_topics(service), directory, page(), report, parent))
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+async def _serve(
+    service: StateMachine, directory: Path, page: AbstractAsyncContextManager[None], report: Report, parent: Parent
+) -> None:
+    state = DevState(service, History(directory / HISTORY_FILE), report)
+    node = _new_node(directory, state)
+    node.bind()
+    summary = state.rebuild()
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(node.run())
+        async with page:
+            report(summary)
+            parent.send("serving")
+            await _next_message(parent)
+        await _reach_saved_checkpoint(node)
+        parent.send("stopped")
+        parent.receive()  # blocks the event loop, so that no batch follows until the parent ends this process
+
+
+async def _next_message(parent: Parent) -> None:
+    loop = asyncio.get_running_loop()
+    has_arrived = asyncio.Event()
+    loop.add_reader(parent.connection, has_arrived.set)
+    await has_arrived.wait()
+    loop.remove_reader(parent.connection)
+    parent.receive()
+
+
+async def _reach_saved_checkpoint(node: Node) -> None:
+    """Disconnect the clients, which send their open calls again, and wait until every proposed batch is saved."""
+    node.network.close()
+    node.rounds.connections.close_all()
+    while node.rounds.saves.durable < node.core.last_prepared:  # a single replica prepares as it proposes
+        if node.core.last_executed % CHECKPOINT_INTERVAL:
+            node.executor.journal.hasten_checkpoint()
+            node.wake()
+        await asyncio.sleep(_POLL_S)
+
+
+def _with_open_topics(service: StateMachine) -> StateMachine:
+    """Let everybody subscribe unless the service decides that itself, as in a cluster without access control."""
+    if type(service).may_subscribe is StateMachine.may_subscribe:
+        service.may_subscribe = lambda *_: True  # type: ignore[method-assign]
+    return service
+
+
+def _new_node(directory: Path, state: DevState) -> Node:
+    """Create the replica as one of the built-in service, so that it leaves the choice of the code to `state`."""
+    config = load_replica(replica_directory(directory, 0), {})  # the environment could make it listen elsewhere
+    cluster = replace(config.cluster, service=KEY_VALUE, release="", service_options={})
+    return Node(replace(config, cluster=cluster, durability=Durability.OS), make_state=lambda _: state)

@@ -67,7 +67,7 @@ class ReleaseNote(Struct, frozen=True):
         """The `needed` releases, without the successors and without those that an override keeps from running."""
         inherited = self.inherited or Inherited()
         in_force = {*self.approved[:1], *self.replaced, inherited.code} - {""}
-        back_in_force = self.override_ends.keys() & self.approved[:1]
+        back_in_force = set(filter(self._has_ended, self.approved[:1]))
         return (in_force - self.overrides.keys()) | back_in_force | set(self.overrides.values())
 
     def taken_over(self, installed: str) -> "ReleaseNote":

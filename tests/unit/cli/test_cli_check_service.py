@@ -63,6 +63,13 @@ def test_a_release_that_cannot_be_loaded_can_be_overridden(bft, replica):
     assert bft("replica", "check-service", SERVICE, replica, "--override").code == ExitCode.OK
 
 
+@pytest.mark.parametrize(("in_force_since", "expected"), [(0, ExitCode.OK), (9, ExitCode.CONFIGURATION)])
+def test_an_overridden_release_is_needed_only_once_it_is_put_in_force_again(bft, replica, in_force_since, expected):
+    note = ReleaseNote.read(replica / "data").overriding(OLD.digest, code_digest(SERVICE))
+    note.after(9, (OLD.digest,), in_force_since).write(replica / "data")
+    assert bft("replica", "check-service", SERVICE, replica).code == expected
+
+
 def test_a_restart_stops_nothing_if_a_needed_release_cannot_be_loaded(bft, replica):
     result = bft("cluster", "restart", replica.parent, "--together")
     assert (result.code, result.out) == (ExitCode.CONFIGURATION, "")

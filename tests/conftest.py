@@ -10,6 +10,7 @@ import pytest
 from hypothesis import settings
 
 from bft.client.lies import LIES
+from bft.common.releases import importer
 from bft.common.releases.search_path import Isolation
 from tests.helpers.programs import need
 
@@ -54,6 +55,13 @@ def small_reserve() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("bft.replica.storage.disk_space.RESERVE_BYTES", 4096)
         yield
+
+
+@pytest.fixture(autouse=True)
+def own_release() -> Iterator[None]:
+    """Let each test import one release, as if it had a process of its own."""
+    yield
+    importer._imported.clear()
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -2,6 +2,9 @@
 
 The modules are compiled from memory, and no byte code is read or written.  `__file__` points into a private copy of
 the release, so the service finds its data files there, as they were when the digest was computed.
+
+A process imports at most one release, because nothing can undo what an import has done to the interpreter.  Use
+`inspect_release` or a `Child` for any other.
 """
 
 import marshal
@@ -9,7 +12,7 @@ import sys
 import tempfile
 import typing
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from pathlib import Path
@@ -24,8 +27,10 @@ from bft.kv import KeyValue  # noqa: F401 (loaded on first use, which must not b
 from bft.protocol.contract.loader import ServiceNotFound, load_service, service_class
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.contract.typed_hooks import typed_hooks_of
+from bft.protocol.invariants import invariant
 
 COPY_PREFIX: Final = "release-"  # the name prefix of the folders that contain private copies
+_imported: Final[set[str]] = set()  # the digest of this process's release; a fork inherits it
 
 
 class _Loader(SourceFileLoader):
@@ -154,6 +159,8 @@ class LoadedService:
             self._isolation = Isolation(self.release.name)
         try:
             if self.release is not None and not self.release.objection:
+                invariant(_imported <= {self.release.digest}, "a process cannot import a second release")
+                _imported.add(self.release.digest)  # even a failed import has effects
                 in_place = in_place or bool(self._objection)
                 self._finder = _Finder(self.release, parent, as_cached=as_cached, in_place=in_place)
                 self._displaced = _take_modules(self.release.name)
@@ -183,11 +190,6 @@ class LoadedService:
 
     def close(self) -> None:
         """Remove the private copy and restore the modules that were previously imported under the package's name."""
-        self._unload()
-        if self._isolation is not None:
-            self._isolation.close()
-
-    def _unload(self) -> None:
         finder = self._finder
         self._finder = None
         if finder is not None:
@@ -195,13 +197,21 @@ class LoadedService:
             _take_modules(finder.name)
             sys.modules.update(self._displaced)
             finder.close()
+        if self._isolation is not None:
+            self._isolation.close()
 
 
 @contextmanager
 def loaded(service: str, release: Release | None = None, *, in_place: bool = False) -> Iterator[LoadedService]:
-    """Load a service for the duration of a `with` block, and close it afterwards."""
-    code = LoadedService(service, release, in_place=in_place)
+    """Load a service during a `with` block, as if this process had imported no other release.
+
+    This is the only exception to the rule, for `ServiceHarness.running`, which hands a second class to a test.
+    """
+    earlier = set(_imported)
+    _imported.clear()
     try:
-        yield code
+        with closing(LoadedService(service, release, in_place=in_place)) as code:
+            yield code
     finally:
-        code.close()
+        _imported.clear()
+        _imported.update(earlier)

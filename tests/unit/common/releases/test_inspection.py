@@ -1,12 +1,15 @@
 """A release is inspected without being imported into this process."""
 
 import os
+import re
 from contextlib import closing
 
 import pytest
 
+from bft.common.releases.importer import LoadedService
 from bft.common.releases.inspection import inspect_release
 from bft.common.releases.release import Release
+from bft.common.releases.search_path import BFT_FOLDER
 from bft.execution.own_release import encode_declarations
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.values.declarations import declarations_of
@@ -59,3 +62,15 @@ def test_the_release_check_runs_only_on_request():
 def test_a_release_that_exits_on_import_cannot_be_loaded():
     with pytest.raises(ServiceNotFound, match=r"called exit\(0\)"):
         inspect_release(SERVICE, stall("sys.exit(0)"))
+
+
+@pytest.mark.parametrize("import_another", [LoadedService, inspect_release])
+def test_neither_a_process_nor_its_fork_imports_a_second_release(import_another):
+    LoadedService(SERVICE, stall()).close()
+    with pytest.raises(Exception, match="cannot import a second release"):
+        import_another(SERVICE, stall("# a comment"))
+
+
+def test_only_the_harness_is_exempt_from_importing_one_release():
+    exemption = re.compile(r"releases\.importer import .*\bloaded\b")
+    assert [path.name for path in BFT_FOLDER.rglob("*.py") if exemption.search(path.read_text())] == ["harness.py"]

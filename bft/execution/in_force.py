@@ -42,7 +42,7 @@ class InForce:
         self.running = ""  # the release that executes the next batch
         self._running_since: Seq = 0
         self._loaded: str | None = None  # the release of the current service
-        self._may_load = True
+        self._may_import = True
         self.is_switching = False  # `running` is on this machine, but only a new process can import it
         self.obstacle = ""  # why `running` cannot execute here
         self.may_execute = True  # changes between batches
@@ -184,17 +184,22 @@ class InForce:
     def use_releases(self, own: OwnRelease, store: ReleaseStore, *, is_deferred: bool = False) -> None:
         """Take the code of each batch from `store`.
 
-        If `is_deferred`, nothing is loaded until `load_release`, because the saved state may need another release.
+        If `is_deferred`, only `load_release` imports one, because the saved state may need another release.
         """
         self.own = own
         self._store = store
-        self._may_load = not is_deferred
+        self._may_import = not is_deferred
         self._choose_release()
 
     def load_release(self) -> None:
-        """End the deferral, because execution continues from the current state."""
-        self._may_load = True
+        """Import the release that the current state needs.  Call this when a replica starts, before it serves.
+
+        A later import takes a new process even if it is the first, so that every replica imports under the same
+        conditions.  For example, a context variable that is set during a round would not reach the next one.
+        """
+        self._may_import = True
         self._choose_release()
+        self._may_import = False
 
     def _choose_release(self) -> None:
         """Load the release for the next batch.  Call this after each batch, and after adopting a state."""
@@ -208,7 +213,7 @@ class InForce:
             self._running_since = self._position.seq
         self.is_switching = False
         self.obstacle = ""
-        if self._may_load and self._loaded != wanted:
+        if self._loaded != wanted:
             self._load(self._store)
         if self._loaded == wanted:
             self.obstacle = self._objection_to_running()
@@ -222,7 +227,7 @@ class InForce:
         """Load `running`, unless this process has imported another release, whose effects nothing can undo."""
         try:
             store.require(self.running)
-            if store.imported in (None, self.running):
+            if store.imported == self.running or (store.imported is None and self._may_import):
                 self.use_service(store.load(self.running))
                 self._loaded = self.running
             else:

@@ -1,7 +1,9 @@
 """The releases on a replica's machine: the installed one, those in its data directory and those on BFT_RELEASE_PATH."""
 
+import asyncio
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from bft.common.config import Durability, ReplicaConfig
@@ -40,6 +42,7 @@ class LocalReleases:
     """
 
     def __init__(self, config: ReplicaConfig, installed: Inspection | None = None) -> None:
+        self.config: Final = config  # as read at the start, whatever the epoch
         self._service: Final = config.cluster.service
         self._options: Final = config.cluster.service_options
         self._data: Final = config.data
@@ -81,9 +84,11 @@ class LocalReleases:
     # --- the loaded release
 
     def first_service(self) -> StateMachine:
-        """Return the service for a new state.  No release is imported, because only the saved state can name it."""
+        """Return the built-in service, or a stand-in until the saved state has named its release."""
         if self.installed.release is None:
             return self.load(self.installed_code)
+        if not self._is_durable:  # it can run no other release, and cannot continue in a new process
+            self._import_once(self.installed_code)
         return _NoService() if self.installed.store is None else _NoKeyValue(self.installed.store)
 
     def require(self, code: str) -> None:
@@ -99,19 +104,25 @@ class LocalReleases:
 
     def load(self, code: str) -> StateMachine:
         invariant(self.imported in (None, code), "a process cannot import a second release")
-        if self.imported is None:
-            self.imported = code  # even a failed import has effects
-            try:
-                self._loaded = self._import(code)
-            except ServiceNotFound as error:
-                self._failure = f"{error}; correct that, and restart the replica"
-            except OSError as error:
-                self._failure = f"its files could not be unpacked: {error.strerror}; make room, and restart the replica"
+        self._import_once(code)
         if self._loaded is None:
             raise ServiceNotFound(self._failure)
         if code != self.installed_code and self._loaded.objections:
             raise ServiceNotFound(self._loaded.objections[0])
-        return self._loaded.create(self._options)
+        with _outside_the_event_loop():
+            return self._loaded.create(self._options)
+
+    def _import_once(self, code: str) -> None:
+        if self.imported is not None:
+            return
+        self.imported = code  # even a failed import has effects
+        try:
+            with _outside_the_event_loop():
+                self._loaded = self._import(code)
+        except ServiceNotFound as error:
+            self._failure = f"{error}; correct that, and restart the replica"
+        except OSError as error:
+            self._failure = f"its files could not be unpacked: {error.strerror}; make room, and restart the replica"
 
     def _import(self, code: str) -> LoadedService:
         if code == self.installed_code:
@@ -149,3 +160,14 @@ class LocalReleases:
         self._kept.discard(code)
         with suppress(OSError):  # it only takes up space
             kept_at(self._data, code).unlink()
+
+
+@contextmanager
+def _outside_the_event_loop() -> Iterator[None]:
+    """Hide the running loop, so that a release that has loaded in an inspection and a trial loads here too."""
+    loop = asyncio._get_running_loop()  # noqa: SLF001 (asyncio exports both functions, for other event loops)
+    asyncio._set_running_loop(None)  # noqa: SLF001
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(loop)  # noqa: SLF001

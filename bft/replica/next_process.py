@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 from bft import __version__
+from bft.common.config import ReplicaConfig
 from bft.common.net.log_output import drain_output
 from bft.common.releases.inspection import Inspection
 from bft.errors import EnvironmentFailure
@@ -28,7 +29,9 @@ _PORTS: Final = ("peer", "client", "admin")
 class Handover(NamedTuple):
     """What a replica's process passes to the next one at a switch of releases."""
 
-    installed: Inspection  # as at the first start, because the files may have been replaced since
+    # These two are as the operator last started the replica, because the other members decide when it switches.
+    config: ReplicaConfig
+    installed: Inspection
     paused: PausedRounds | None
     lock: DirectoryLock
     ports: dict[str, socket.socket]  # still listening, because the peers would replace a primary that refuses them
@@ -65,7 +68,7 @@ class Invocation:
 def _send(handover: Handover) -> str:
     memory = os.memfd_create("handover")
     with os.fdopen(memory, "wb", closefd=False) as file:
-        pickle.dump((handover.installed, handover.paused), file)
+        pickle.dump((handover.config, handover.installed, handover.paused), file)
         file.seek(0)
     descriptors = [memory, handover.lock.descriptor, *[handover.ports[name].fileno() for name in _PORTS]]
     for descriptor in descriptors:
@@ -87,5 +90,5 @@ def _receive(value: str) -> Handover | None:
     for port in ports.values():
         port.setblocking(False)
     with os.fdopen(memory, "rb") as file:
-        installed, paused = pickle.load(file)  # noqa: S301 (written by this process before its `exec`)
-    return Handover(installed, paused, DirectoryLock(lock), ports)
+        config, installed, paused = pickle.load(file)  # noqa: S301 (written by this process before its `exec`)
+    return Handover(config, installed, paused, DirectoryLock(lock), ports)

@@ -168,7 +168,7 @@ class Node:
         self._handoff = handoff
         self._listening = listening if handoff is None else handoff.ports
         code = code or LocalReleases(config)
-        self._installed: Final = code.installed
+        self._code: Final = code
         self._state = _new_state(cluster, code, make_state) if handoff is None else handoff.state
         self._state.in_force.replica_keys = tuple(cluster.replica_keys)
         self.executor: Final = BatchExecutor(cluster.parameters, CertifiedMemberKeys(cluster), self._state)
@@ -370,7 +370,7 @@ class Node:
         paused = self.rounds.pause()
         if self.data.snapshots is not None:
             await self.data.snapshots.commit()
-        return Handover(self._installed, paused, self.data.lock.duplicate(), ports)
+        return Handover(self._code.config, self._code.installed, paused, self.data.lock.duplicate(), ports)
 
     async def close(self) -> None:
         """Write the pending records, close all connections and release the data directory."""

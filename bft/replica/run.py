@@ -74,7 +74,7 @@ def run(
     # SIGHUP is sent when a terminal closes or logs are rotated, and by default it silently kills the process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
-        config = load_replica(directory)
+        config = invocation.handover.config if invocation.handover else load_replica(directory)
         if make_replica is Replica and make_state is ReplicatedState:  # a behaviour may be defined next to the service
             _require_no_imported_neighbour(config.cluster.service)
     except BftError as error:

@@ -152,7 +152,10 @@ def test_a_state_transfer_across_a_switch_starts_one_new_process(till: ProcessCl
     stop(till)  # the peers forget the batches before their checkpoint
     if is_wiped:
         shutil.rmtree(till.replica(3) / "data")
+        (till.directory / "releases").rename(till.directory / "elsewhere")  # so it imports nothing at its start
     till.up()
+    if is_wiped:
+        (till.directory / "elsewhere").rename(till.directory / "releases")
     assert_all_agree_on_the_successor(till)
     assert log_of(till, 3).count("starting a new process") == 1
     assert "state received" in log_of(till, 3)
@@ -169,6 +172,18 @@ async def test_a_rolling_restart_waits_for_a_switch_and_fails_no_call(till: Proc
         await asyncio.to_thread(till.bft, "cluster", "restart", till.directory)
         await seen.grows(by=20)
     await asyncio.to_thread(assert_all_agree_on_the_successor, till)
+
+
+@pytest.mark.slow
+def test_a_switch_ignores_files_that_were_edited_since_the_start(till: ProcessCluster, tmp_path: Path) -> None:
+    start(till)
+    for replica in range(4):
+        edits = f"(HOME / 'replica.toml').write_text('unfinished'); open('{tmp_path}/code/till.py', 'w').close()"
+        (till.replica(replica) / "mishap").write_text(f"{STEPS['before the exec']}\n{edits}")
+    approve(till)
+    wait_until(lambda: all(log_of(till, replica).count("may sign") == 2 for replica in range(4)))
+    with bft.sync.connect(till.directory, timeout=60) as client:
+        assert client.get(b"before") is not None
 
 
 @pytest.mark.slow

@@ -13,13 +13,14 @@ SERVICE = "till:Till"
 # Each import leaves marks in the interpreter and in what survives `exec`, and fails if it finds another import's marks.
 # Once the file `mishap` exists in a replica's directory, its statement runs at the audit event that it names.
 SOURCE = """
-import decimal, os, pathlib, signal, sys
+import asyncio, decimal, os, pathlib, signal, sys
 from bft.kv import KeyValue
 
 assert decimal.getcontext().prec != 8 and "TILL" not in os.environ and os.getcwd() != "/usr" and os.umask(0o75) != 0o75
 decimal.getcontext().prec = 8
 os.environ["TILL"] = "imported"
 os.chdir("/usr")
+asyncio.run(asyncio.sleep(0))
 HOME = pathlib.Path(sys.argv[-1])
 
 def on_event(event, arguments):
@@ -35,7 +36,9 @@ sys.addaudithook(on_event)
 sys.audit("till")
 
 class Till(KeyValue):
-    pass
+    def end_batch(self, ctx):
+        assert decimal.getcontext().prec == 8
+        super().end_batch(ctx)
 """
 
 

@@ -23,6 +23,7 @@ REASONS = {
     "ops/free_addresses.py": "only reserves a port",
     "ops/status/observation.py": "one request for each connection, with a deadline",
     "replica/network.py": "each socket becomes a `TlsConnection`",
+    "replica/next_process.py": "only takes over listening sockets for `network.py` and `http.py`",
     "replica/supervisor.py": "a local datagram",
 }
 

@@ -6,7 +6,7 @@ from hashlib import sha256
 from typing import Final
 
 from bft.execution.governance.policy import Policy
-from bft.execution.governance.releases import Override, Releases, Successor
+from bft.execution.governance.releases import Override, Place, Releases, Successor
 from bft.execution.governance.settings import encode_settings
 from bft.execution.governance.versions import UnknownVersion, UpgradeCommand, Versions
 from bft.execution.own_release import OwnRelease, ReleaseStore, encode_declarations
@@ -41,6 +41,7 @@ class InForce:
         self._store: ReleaseStore | None = None  # only a replica of a custom service has one
         self.running = ""  # the release that executes the next batch
         self._running_since: Seq = 0
+        self._first_place: Place | None = None  # the first at which this process could declare an override
         self._loaded: str | None = None  # the release of the current service
         self._may_import = True
         self.is_switching = False  # `running` is on this machine, but only a new process can import it
@@ -275,8 +276,11 @@ class InForce:
             return None
         # The release in force is declared too, to take back an override that was cancelled or ordered after its end.
         is_lasting = self.is_overridden or self.running == self.approved_code
-        if is_lasting and self.releases.overrides.get(key, self.approved_code) != self.running:
-            place = self.releases.next_place(key, self.approved_code, self.rules)
+        place = self.releases.next_place(key, self.approved_code, self.rules)
+        self._first_place = self._first_place or place
+        # An earlier process may have signed another decision for this place, which a faulty peer could still submit.
+        must_use_place = bool(self._own_override) and place is not None and place == self._first_place
+        if is_lasting and (must_use_place or self.releases.overrides.get(key, self.approved_code) != self.running):
             return Override(self.running, self._running_since, place).encode()
         # The release in force is its own successor if only the version of execution changes.
         for code in (self.approved_code, self.own.code):

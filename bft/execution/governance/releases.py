@@ -317,8 +317,8 @@ class Releases:
         subject = subject_of(statement)
         if isinstance(subject, Override):
             is_recent = abs(statement.number - wall_ns) <= spans.age_ns_max
-            is_new = subject.place == place and self.overrides.get(statement.client) != subject.code
-            return is_recent and is_new and statement.client in replicas
+            is_new = place is not None or self.overrides.get(statement.client) != subject.code
+            return is_recent and is_new and subject.place == place and statement.client in replicas
         successor = None if subject is None else self.successor(subject.code)
         if not isinstance(subject, Runs) or successor is None or successor.release != subject:
             return False

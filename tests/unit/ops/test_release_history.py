@@ -24,9 +24,8 @@ def history(
     batches = []
     for seq, (config, replica, subject) in enumerate(statements, FIRST):
         request = SimpleNamespace(message=ready_statement(config.replica_keys[replica], subject.encode(), seq))
-        batches.append(
-            SimpleNamespace(entry=SimpleNamespace(seq=seq), batch=SimpleNamespace(requests=[request], time_ns=time_ns))
-        )
+        batch = SimpleNamespace(requests=[request], time_ns=time_ns)
+        batches.append(SimpleNamespace(entry=SimpleNamespace(seq=seq), batch=batch, outcomes=[]))
     founding = replace(founding, versions=Versions(4, 1))
     epochs = SimpleNamespace(current=founding, configs=[founding], config_at=lambda seq: statements[seq - FIRST][0])
     kept = range(FIRST, FIRST + len(batches))

@@ -17,6 +17,7 @@ from bft.ops.journal.release_choice import Code, ReleaseChoice
 from bft.ops.journal.releases import StatedReleases, history_after
 from bft.protocol.messages import Authenticated, Batch, Request
 from tests.unit.execution.governance.consortium import key_of
+from tests.unit.execution.governance.statements import signed_statement
 from tests.unit.ops.journaled import INTERVAL, bft
 from tests.unit.ops.till import Till, till
 
@@ -126,6 +127,16 @@ def test_a_faulty_replica_cannot_join_an_override_that_one_operator_has_cancelle
     scene.say(Override(OLD.digest, scene.seq), "r0")
     scene.say(Override(FIX.digest, 0), "r3")
     assert scene.misjudged() == []
+
+
+def test_statements_that_are_withheld_until_after_a_switch_are_not_followed(tmp_path):
+    scene = Scene(tmp_path, 5)
+    withheld = [signed_statement(scene, replica, Override(FIX.digest, scene.seq), scene.now_ns) for replica in CORRECT]
+    scene.add()
+    scene.switch(FIX)
+    scene.repeat(withheld)
+    assert scene.misjudged() == []
+    assert "equal: " in bft("journal", "replay", scene.archive(tmp_path / "archive"), "--cluster", tmp_path)
 
 
 def test_an_override_is_followed_across_the_upgrade_to_version_5(tmp_path):

@@ -204,7 +204,6 @@ def test_in_version_4_overrides_that_are_ordered_again_after_a_switch_are_taken_
 
 def test_a_cancelled_override_is_declared():
     cluster = running(OLD, overrides={OLD.digest: OLD.digest})
-    assert statement_of(cluster) is None
     say(cluster, Override(OTHER.digest, 0), "r0", "r1")
     assert statement_of(cluster) == Override(OLD.digest, 0, Place(OLD.digest, after=1)).encode()
 
@@ -363,7 +362,8 @@ def test_an_override_and_its_statements_survive_the_upgrade_to_version_5():
     cluster = overridden(Versions(4, 1))
     say(cluster, FIX, "r0")
     switch(cluster, OLD, Versions(5, 1))
-    assert (executing(cluster), declared(cluster), statement_of(cluster)) == (OtherShop, [OTHER.digest], None)
+    assert (executing(cluster), declared(cluster)) == (OtherShop, [OTHER.digest])
+    assert statement_of(cluster) == placed(cluster, "r0", FIX)
 
 
 @pytest.mark.parametrize(("overriding", "service"), [((), OldShop), (("r1", "r2"), None)])
@@ -385,3 +385,17 @@ def test_code_that_overrides_two_releases_in_a_row_is_declared_again_from_the_sw
     switch(cluster, NEW)
     seq = cluster.executor.last_executed
     assert statement_of(cluster) == Override(OTHER.digest, seq, Place(NEW.digest, seq)).encode()
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+@pytest.mark.parametrize("decided", [OLD, OTHER], ids=["cancelled", "another override"])
+def test_a_restarted_replica_voids_a_statement_that_its_earlier_process_never_got_ordered(decided, is_recorded):
+    cluster = running(decided, overrides={OLD.digest: decided.digest})
+    if is_recorded:
+        say(cluster, Override(decided.digest, 0), "r0")
+    withheld = placed(cluster, "r0", Override(NEW.digest, 0))
+    due = statement_of(cluster)
+    assert due is not None
+    say(cluster, due, "r0")
+    say(cluster, withheld, "r0")
+    assert (list(cluster.state.in_force.releases.overrides.values()), statement_of(cluster)) == ([decided.digest], None)

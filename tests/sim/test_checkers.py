@@ -73,6 +73,7 @@ class CheckedReplicas:
             last_executed=0,
             view=0,
             active=True,
+            transferring=False,
             sizes=sizes,
             state_root=A,
             repairing=False,
@@ -86,7 +87,7 @@ class CheckedReplicas:
             stray_value=b"",
             checkpoint_count=1,
         )
-        executor = SimpleNamespace(last_executed=0)  # governance is checked in test_members.py
+        executor = SimpleNamespace(last_executed=0, is_switching=False)  # governance is checked in test_members.py
         return SimpleNamespace(
             disk=SimpleNamespace(saved_seq=4),
             id=replica,

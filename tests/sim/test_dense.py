@@ -48,7 +48,7 @@ def test_a_dense_run_passes_for_every_cluster_size(n):
     ],
 )
 def test_a_seed_that_once_failed_passes(seed, n):
-    assert simulate(draw_dense(seed, n)).accepted
+    assert simulate(replace(draw_dense(seed, n), handovers=0)).accepted  # they were added after these failures
 
 
 def test_a_campaign_covers_every_cluster_size_from_four_to_ten():
@@ -129,20 +129,20 @@ def test_stopping_all_replicas_does_not_cause_endless_leadership_transfers():
 
 
 def test_the_checker_expects_no_events_from_a_denied_watch():
-    options = draw_dense(6061, 4)
+    options = replace(draw_dense(6061, 4), handovers=0)
     assert options.watched
     assert options.access_control
     simulate(options)
 
 
 def test_a_lost_vote_for_a_saved_checkpoint_does_not_indicate_amnesia():
-    options = draw_dense(9732, 4)
+    options = replace(draw_dense(9732, 4), handovers=0)
     assert options.rollbacks
     simulate(options)
 
 
 def test_two_concurrent_roll_calls_keep_every_table_within_its_bound():
-    options = draw_dense(2796, 7)
+    options = replace(draw_dense(2796, 7), handovers=0)
     assert options.changes == 2
     simulate(options)
 

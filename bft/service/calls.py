@@ -225,7 +225,14 @@ class Method:
         ctx.store.surcharge(checking_work_of(call, prices))
         if ctx.version >= self.arguments.scalars_since:
             ctx.store.surcharge(prices.checked_text * strings_in(call))
-        if ctx.version >= self._plain_since and len(call) <= DIGITS_MAX and BACKSLASH not in call:
+        # msgspec accepts the declared order of a dataclass, which earlier versions allow besides the canonical one.
+        must_check_order = self.arguments.reorders_fields and ctx.store.rules.orders_fields
+        if (
+            ctx.version >= self._plain_since
+            and not must_check_order
+            and len(call) <= DIGITS_MAX
+            and BACKSLASH not in call
+        ):
             try:
                 decode = own_code(self._decode_call) if self.arguments.has_post_init else self._decode_call
                 decoded: tuple[str, Struct] = decode(call)

@@ -24,6 +24,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     names_subscribers: bool  # `ctx.user` is set in `may_subscribe`
     closes_sessions: bool  # a session that its client has closed is evicted before any live one
     orders_statements: bool  # a replica's statement about a release names its place in the history
+    orders_fields: bool  # a call must list the required fields of a `kw_only` dataclass first
 
 
 _VERSION_3: Final = Rules(
@@ -34,9 +35,10 @@ _VERSION_3: Final = Rules(
     names_subscribers=False,
     closes_sessions=False,
     orders_statements=False,
+    orders_fields=False,
 )
 _VERSION_4: Final = replace(_VERSION_3, switches_code=True, names_subscribers=True)
-_VERSION_5: Final = replace(_VERSION_4, closes_sessions=True, orders_statements=True)
+_VERSION_5: Final = replace(_VERSION_4, closes_sessions=True, orders_statements=True, orders_fields=True)
 
 RULES: Final = MappingProxyType(
     {

@@ -1,6 +1,7 @@
 """A model of a generated service, written with plain dicts from the description in the manual."""
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,6 +16,16 @@ from tests.campaigns.fuzz.shapes import AnyText, Fixed, Text
 from tests.unit.execution.governance.consortium import key_of
 
 SECOND = 10**9
+# Valid JSON for the same arguments, which our encoder never writes: a pattern, and its replacement.
+GARBLINGS = [
+    (rb"^\{", b"{ "),
+    (rb'"key"', rb'"\\u006bey"'),
+    (rb'"regret":(true|false)', rb"\g<0>,\g<0>"),
+    (rb'":0(?=[,}])', b'":-0'),
+    (rb'":-?\d+(?=[,}])', rb"\g<0>.0"),
+    (rb'":-?\d+(?=[,}])', rb"\g<0>e0"),
+    (rb"/", rb"\\/"),
+]
 
 
 class Violation(AssertionError):
@@ -47,20 +58,27 @@ class Call(NamedTuple):
     arguments: Any
     user: str = ""
     roles: list[str] | None = None
-    is_garbled: bool = False
+    garbling: tuple[bytes, bytes] | None = None  # one of `GARBLINGS`
 
     @property
     def name(self) -> str:
         return f"{self.action}_{self.table}" if self.table else self.action
 
     def encode(self) -> bytes:
-        parts = [self.name, self.arguments]
+        parts = [as_json(self.name), self._encode_arguments()]
         if self.user:
-            parts.append(self.user)
+            parts.append(as_json(self.user))
         if self.roles is not None:
-            parts.append(self.roles)
-        encoded = as_json(parts)
-        return encoded.replace(b",", b", ", 1) if self.is_garbled else encoded
+            parts.append(as_json(self.roles))
+        return b"[%s]" % b",".join(parts)
+
+    @property
+    def is_garbled(self) -> bool:
+        return self._encode_arguments() != as_json(self.arguments)
+
+    def _encode_arguments(self) -> bytes:
+        encoded = as_json(self.arguments)
+        return encoded if self.garbling is None else re.sub(*self.garbling, encoded, count=1)
 
 
 class Row(NamedTuple):

@@ -20,7 +20,7 @@ from bft.protocol.rules.versions import NEWEST
 from bft.service import OPERATION_WORK_MAX
 from bft.testing import check_declarations
 from tests.campaigns.fuzz.followers import Follower, OtherProcess
-from tests.campaigns.fuzz.model import SECOND, Call, commitment_to, require
+from tests.campaigns.fuzz.model import GARBLINGS, SECOND, Call, commitment_to, require
 from tests.campaigns.fuzz.oracle import QUERIES, Oracle, code_of
 from tests.campaigns.fuzz.readers import TableReader, check_round_trip
 from tests.campaigns.fuzz.replicas import Replicas
@@ -192,7 +192,8 @@ class Run:
         arguments = self._arguments(action, table)
         if not isinstance(arguments, dict):
             arguments = {}
-        return Call(action, table.name, arguments, user, roles, is_garbled=chance.random() < 0.01)
+        garbling = chance.choice(GARBLINGS) if chance.random() < 0.04 else None
+        return Call(action, table.name, arguments, user, roles, garbling)
 
     def _user(self, client: str) -> tuple[str, list[str] | None]:
         chance = self._chance
@@ -269,6 +270,8 @@ class Run:
             case "put":
                 drawn = table.put.draw(chance, version if chance.random() < 0.85 else chance.choice(VERSIONS))
                 drawn |= {"key": key, "regret": chance.random() < 0.1}
+                if chance.random() < 0.05:
+                    drawn["row"] = table.row.with_required_last(row, version)
                 return damaged(drawn, chance) if chance.random() < 0.15 else drawn
             case "grow":
                 return {"key": key, "by": chance.choice([-1, 0, 1, 10]), "tag": chance.choice(["a", "abc", "abcd"])}

@@ -302,14 +302,14 @@ class Plan:
     """One service.  `releases` and `classes` are keyed by the numbers in `RELEASES`."""
 
     def __init__(self, chance: Random) -> None:
-        shapes = Shapes(chance)
+        self.execution = chance.choice([*RULES, NEWEST])  # the version at the founding
+        shapes = Shapes(chance, has_keyword_only=RULES[self.execution].orders_fields)
         names = ["t", "t0"][: chance.randint(1, 2)]  # the keys of the second directly follow those of the first
         self.tables = {name: _table(name, 1 if name == "t" else chance.randint(1, 2), chance, shapes) for name in names}
         self.event_seconds = chance.choice([5, 600])
         self.event_bytes_max = chance.choice([8000, 30_000, 1 << 30, 1 << 30])
         self.timers_since = chance.choice([1, 1, 1, 3])  # earlier releases declare no timer at all
         self.samples = chance.sample(range(len(SAMPLES)), 6)
-        self.execution = chance.choice([*RULES, NEWEST])  # the version at the founding
         self.changes_freely = RULES[self.execution].switches_code
         self.sources = {release: self._source(release) for release in RELEASES}
         self.releases = {each: _release(self.sources[each]) for each in RELEASES}

@@ -343,8 +343,16 @@ class Fields(Shape):
         return lines
 
     def declare(self, source):
-        source.classes[self.name] = "\n    ".join([self.head.format(self.name), *self.parameters(source)])
+        lines = self.parameters(source)
+        if "kw_only" in self.head:
+            lines = lines[len(self.required) :] + lines[: len(self.required)]
+        source.classes[self.name] = "\n    ".join([self.head.format(self.name), *lines])
         return self.name
+
+    def with_required_last(self, value: Any, version: int) -> Any:
+        """Return all fields in the order in which a `kw_only` dataclass declares them, and msgspec writes them."""
+        whole = self.completed(value, version)
+        return {name: whole[name] for name in sorted(whole, key=self.required.__contains__)}
 
     def draw(self, chance, version):
         value = {name: shape.draw(chance, version) for name, shape in (self._tag | self.required).items()}
@@ -378,9 +386,12 @@ class Fields(Shape):
 class Shapes:
     """Draws shapes, and gives their classes distinct names."""
 
-    def __init__(self, chance: Random) -> None:
+    def __init__(self, chance: Random, *, has_keyword_only: bool) -> None:
         self._chance = chance
         self._count = 0
+        self._heads = ["class {}(Record):", "@dataclass(slots=True)\nclass {}:"]
+        if has_keyword_only:
+            self._heads.append("@dataclass(slots=True, kw_only=True)\nclass {}:")
 
     def _name(self) -> str:
         self._count += 1
@@ -409,7 +420,7 @@ class Shapes:
 
     def record(self, levels: int, head: str = "") -> Fields:
         chance = self._chance
-        head = head or chance.choice(["class {}(Record):", "@dataclass(slots=True)\nclass {}:"])
+        head = head or chance.choice(self._heads)
         optional = {
             f"o{number}": (chance.choice([self.leaf(), self.leaf(), self.many(1)]), Lifetime.draw(chance))
             for number in range(chance.randrange(3))
@@ -438,6 +449,18 @@ _JUNK: Final[list[Any]] = [
     *(None, True, 3, -(10**30), "?", "A", "ab\n", "101", "1.234", "2027-02-30", "2027-03-01T12:00:00+00:00", "P1D"),
     *([], [None], {}, {"zz": 1}),
 ]
+# Other texts for the same value, which libraries parse but our encoder never writes.
+_SPELLINGS: Final = {
+    r"^(-?)0\.": [r"\1.", r"\g<1>00."],
+    r"^\d+\.\d+$": [r"+\g<0>", r"\g<0>0", r"\g<0>E0", r" \g<0>"],
+    r"^0(\.00)?$": [r"-\g<0>"],
+    r"Z$": ["z", "+00:00", "+0000"],
+    r"(?<=\d)T": ["t", " "],
+    r"^PT": ["P0DT", "+PT", "pt", "PT0M"],
+    r"-0000-4000-8000-": ["000040008000"],
+    r"00ff$": ["00FF"],
+    r"[AQw]==$": ["B==", "A"],
+}
 
 
 def damaged(value: Any, chance: Random) -> Any:
@@ -452,5 +475,6 @@ def damaged(value: Any, chance: Random) -> Any:
     if isinstance(value, list):
         return chance.choice([[*value[:-1], damaged(value[-1], chance)], [*value, value[0]], value[1:]])
     if isinstance(value, str):
-        return value + chance.choice(["z", "\n"])
+        spellings = {re.sub(pattern, new, value) for pattern, others in _SPELLINGS.items() for new in others}
+        return chance.choice([value + "z", value + "\n", *sorted(spellings - {value})])
     return value + chance.choice([-5, -1, 1, 5])

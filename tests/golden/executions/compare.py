@@ -11,6 +11,7 @@ from tests.golden.executions import (
     cutoffs,
     depot_history,
     depths,
+    field_order,
     key_directory,
     key_value,
     large_store,
@@ -48,6 +49,7 @@ RECORDINGS = {
     "subscribers.txt": Recording(subscribers.lines, since="0.4"),
     "upgrades.txt": Recording(upgrades.lines, since="0.5"),
     "closed_sessions.txt": Recording(closed_sessions.lines, since="0.5"),
+    "field_order.txt": Recording(field_order.lines, since="0.5"),
     f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
 }
 

@@ -124,19 +124,19 @@ class ReleaseChoice:
 
     def override_for(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> str:
         """Return the digest of the release with which f + 1 replicas overrode the one in force, or ""."""
-        stated_at: dict[str, list[Seq]] = {}
+        by_code: dict[str, list[Claim]] = {}
         for key, claim in self._claims_for(seq, stated).items():
             if key in config.replica_keys and claim.override.code not in self._code.ignored_overrides:
-                stated_at.setdefault(claim.override.code, []).append(claim.stated_at)
+                by_code.setdefault(claim.override.code, []).append(claim)
         weak = Quorums.of(len(config.replicas)).weak
         # Later statements count only if they stood at the same time.  Otherwise a faulty replica could rewrite old
         # batches by joining an override that a single operator gave up long ago.
         joint = {each.code for each in self._history.corrections if each.since < seq}
         ranked = []
-        for code, batches in stated_at.items():
-            batches.sort()
-            if len(batches) >= weak and (batches[weak - 1] < seq or code in joint):
-                ranked.append((batches[-weak], code != stated.in_force, code))
+        for code, claims in by_code.items():
+            if len(claims) >= weak and (code in joint or sum([each.stated_at < seq for each in claims]) >= weak):
+                dates = sorted([each.date for each in claims])
+                ranked.append((dates[-weak], code != stated.in_force, code))
         # The most recent decision wins.  It is dated by its last f + 1 statements, so faulty replicas cannot renew it.
         _, is_override, code = max(ranked, default=(0, False, ""))
         return code if is_override else ""
@@ -145,8 +145,12 @@ class ReleaseChoice:
         """Return each replica's last statement about the code of batch `seq`, which may be in a later batch."""
         found = self._history.claims_about(seq)
         if stated.rules.orders_statements:
-            later = {key: each for key, each in found if each.stated_at >= seq and stated.precedes(key, each.override)}
-            return stated.claims | later
+            claims = stated.claims
+            for key, claim in found:
+                is_recorded = claim.stated_at == stated.declared_at.get(key)
+                if is_recorded or (claim.stated_at >= seq and stated.precedes(key, claim.override)):
+                    claims[key] = claim
+            return claims
         # These versions also record repeated statements, so the state is used only for the time before the first batch.
         first, initial = self._initial or (seq, stated)
         switched_at = self._last_switch(stated)
@@ -207,9 +211,22 @@ class ReleaseChoice:
 
     def note_approvals(self, stated: StatedReleases) -> None:
         """Mark the earlier overrides that this state approves.  The replicas' statements do not prove an approval."""
+        self._require_announced_switch(stated)
         for index, period in enumerate(self.periods):
             if period.standing is Standing.OVERRIDE and period.code in (stated.in_force, *stated.pending):
                 self.periods[index] = period._replace(standing=Standing.CORRECTION)
+
+    def _require_announced_switch(self, stated: StatedReleases) -> None:
+        """`Code.override` begins at the last announced switch, but the announcements may have expired or been void."""
+        if not (self._code.override and self._history.switches and self.periods):
+            return
+        switch = self._history.switches[-1]
+        if self.periods[-1].last == switch.seq and stated.in_force != switch.code:
+            raise ServiceError(
+                f"cannot tell which batches --override covers, because the switch that batch {switch.seq} announces "
+                f"did not happen; omit the option if the replicas have declared their override, or pass --until "
+                f"{switch.seq - 1}"
+            )
 
     def require_consent(self) -> None:
         """Raise ServiceError if a batch ran an override that neither the members nor the caller have accepted."""

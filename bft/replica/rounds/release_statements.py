@@ -44,7 +44,9 @@ class ReleaseStatements:
         """Send this replica's statement if one is due, and return when to call again.  Times are monotonic."""
         core = self._core
         in_force = self._in_force
-        subject = in_force.statement_due(self._process.key) if in_force.running and core.readable else None
+        # A lagging replica would date its override too early, before batches that the others executed without it.
+        is_current = core.readable and core.last_executed >= core.stable.seq
+        subject = in_force.statement_due(self._process.key) if in_force.running and is_current else None
         if subject is None:
             self._said = None
             return None

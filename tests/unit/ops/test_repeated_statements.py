@@ -10,12 +10,13 @@ from random import Random
 import pytest
 
 from bft.common.releases.release import Release
-from bft.errors import ExitCode
+from bft.errors import ExitCode, ServiceError
 from bft.execution.governance.releases import Override
 from bft.execution.governance.versions import Versions
 from bft.ops.journal.release_choice import Code, ReleaseChoice
 from bft.ops.journal.releases import StatedReleases, history_after
 from bft.protocol.messages import Authenticated, Batch, Request
+from bft.protocol.parameters import SECOND
 from tests.unit.execution.governance.consortium import key_of
 from tests.unit.execution.governance.statements import signed_statement
 from tests.unit.ops.journaled import INTERVAL, bft
@@ -69,12 +70,12 @@ class Scene(Till):
         self.execute(*statements)
         self.add()
 
-    def misjudged(self, checkpoint: int = 0) -> list[int]:
+    def misjudged(self, checkpoint: int = 0, code: Code | None = None) -> list[int]:
         """Return the batches for which a restore from this checkpoint would choose the wrong code."""
         later = list(enumerate(self._executed, 1))[checkpoint:]
         batches = [(seq, batch) for seq, (_, batch, _) in later]
         history = history_after(checkpoint, self._executed[checkpoint][0], batches, self.epochs)
-        choice = ReleaseChoice(self.config, Code(), history)
+        choice = ReleaseChoice(self.config, code or Code(), history)
         wrong = []
         for seq, (stated, _, release) in later:
             if (choice.override_for(seq, stated, self.config) or stated.in_force) != release.digest:
@@ -221,3 +222,47 @@ def test_in_version_4_unanswered_repetitions_are_refused_and_can_be_ignored(tmp_
     backup = scene.backed_up(checkpoint)
     assert f"--ignore-override {FIX.digest}" in scene.restore(backup, code=ExitCode.SERVICE)
     assert FIX.digest not in scene.restore(backup, "--ignore-override", FIX.digest)
+
+
+def stalled_rollout(directory: Path, execution: int) -> tuple[Scene, int]:
+    """Replica 3 answers an expired roll call during an override, so that the statements look like a switch."""
+    scene = Scene(directory, execution)
+    scene.approve_release(NEW)
+    runs = scene.state.in_force.releases.successors[0].release
+    scene.say(runs, "r0", "r1")
+    scene.now_ns += 400 * SECOND
+    checkpoint = scene.until_checkpoint()
+    scene.run(FIX)
+    scene.add()
+    scene.say(runs, "r3")
+    scene.add()
+    scene.declare()
+    scene.add()
+    assert scene.state.in_force.approved_code == OLD.digest
+    return scene, checkpoint
+
+
+@both_versions
+def test_a_switch_that_was_only_announced_does_not_end_an_override(tmp_path, execution):
+    scene, checkpoint = stalled_rollout(tmp_path, execution)
+    assert scene.misjudged(checkpoint) == []
+
+
+@both_versions
+def test_a_switch_that_was_only_announced_does_not_silently_shorten_the_option_override(tmp_path, execution):
+    scene, checkpoint = stalled_rollout(tmp_path, execution)
+    with pytest.raises(ServiceError, match="did not happen"):
+        scene.misjudged(checkpoint, Code(override=True))
+
+
+@both_versions
+def test_a_withheld_statement_does_not_outrank_a_later_cancellation(tmp_path, execution):
+    scene = Scene(tmp_path, execution)
+    withheld = signed_statement(scene, "r2", Override(FIX.digest, scene.seq), scene.now_ns)
+    scene.override(FIX, ("r0", "r1"))
+    scene.until_checkpoint()
+    scene.override(OLD, ("r0", "r1"))
+    scene.execute(withheld)
+    scene.say(Override(FIX.digest, scene.seq), "r3")
+    scene.add()
+    assert scene.misjudged() == []

@@ -1,30 +1,18 @@
 """Finds the releases that a test refers to: the one that contains a class, and a saved one."""
 
-import pickle
-import subprocess
 import sys
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
 from typing import Final
 
 from bft.common.releases.check import Findings, check_release
-from bft.common.releases.inspection import Inspection
+from bft.common.releases.child import in_child
+from bft.common.releases.inspection import Inspection, inspect_release
 from bft.common.releases.release import Release, find_release
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import StateMachine
 
-_INSPECT: Final = """
-import os, pickle, sys
-sys.path[:] = sys.argv[1:]
-from bft.common.releases.inspection import ServiceNotFound, inspect_release
-with open(os.dup(1), "wb") as answer:
-    os.dup2(2, 1)  # the service may print
-    try:
-        pickle.dump(inspect_release(*pickle.load(sys.stdin.buffer)), answer)
-    except ServiceNotFound as error:
-        pickle.dump(error, answer)
-"""
 _inspections: Final[dict[tuple[str, str, Path | None], Inspection]] = {}  # many tests use the same saved release
 
 
@@ -46,12 +34,7 @@ def inspect_saved(name: str, path: str | Path) -> Inspection:
     release = saved_release(name, path)
     key = name, release.digest, release.folder
     if key not in _inspections:
-        command = [sys.executable, "-P", "-c", _INSPECT, *sys.path]
-        output = subprocess.check_output(command, input=pickle.dumps((name, release)))  # noqa: S603 (our own code)
-        answer = pickle.loads(output)  # noqa: S301 (from our own child)
-        if isinstance(answer, ServiceNotFound):
-            raise answer
-        _inspections[key] = answer
+        _inspections[key] = in_child(partial(inspect_release, name, release), is_fresh=True)
     return _inspections[key]
 
 

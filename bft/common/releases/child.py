@@ -9,8 +9,9 @@ import pickle
 import signal
 import sys
 import traceback
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
@@ -48,9 +49,9 @@ class _Unpickler(pickle.Unpickler):
         return super().find_class(module, name)
 
 
-def in_child(work: Callable[[], T]) -> T:
+def in_child(work: Callable[[], T], *, is_fresh: bool = False) -> T:
     """Return or raise what `work` does in a `Child`.  Raises ChildFailed if the child ends before that."""
-    with closing(Child(lambda _parent: work())) as child:
+    with closing(Child(partial(_without_parent, work), is_fresh=is_fresh)) as child:
         return cast("T", child.receive())
 
 
@@ -59,15 +60,20 @@ class Child:
 
     The child has only the calling thread, so `work` must not use this process's event loop, or anything that another
     thread serves or locks.  The result of `work` is the child's last message.
+
+    A fork inherits all imports.  With `is_fresh`, the child starts a new interpreter, and `work` must be picklable.
     """
 
-    def __init__(self, work: Callable[["Parent"], object]) -> None:
+    def __init__(self, work: Callable[["Parent"], object], *, is_fresh: bool = False) -> None:
         forking = multiprocessing.get_context("fork")
         self._connection, other_end = forking.Pipe()
         parent = Parent(other_end, os.getpid())
-        self._process: Final = forking.Process(target=_answer, args=(work, parent, self._connection))
-        with other_end:
+        arguments = _start_interpreter if is_fresh else work, parent, self._connection
+        with other_end, _allowing_children():
+            self._process: Final = forking.Process(target=_begin, args=arguments)
             self._process.start()
+        if is_fresh:
+            self.send(work)
 
     def send(self, message: object) -> None:
         with suppress(ConnectionError):  # the child has ended, and `receive` says why
@@ -99,6 +105,18 @@ class Child:
             self._process.join()
             self._connection.close()
             self._process.close()
+
+
+@contextmanager
+def _allowing_children() -> Iterator[None]:
+    """A worker of a `multiprocessing.Pool` may have no children, for fear of orphans.  Ours end with their parent."""
+    own = multiprocessing.current_process()
+    is_daemon = own.daemon
+    own.daemon = False
+    try:
+        yield
+    finally:
+        own.daemon = is_daemon
 
 
 def _ending(exit_code: int) -> ChildFailed:
@@ -139,9 +157,29 @@ class Parent(NamedTuple):
         return self.connection.recv()
 
 
-def _answer(work: Callable[[Parent], object], parent: Parent, parents_end: Connection) -> None:
+def _begin(work: Callable[[Parent], object], parent: Parent, parents_end: Connection) -> None:
     _separate_from(parent.pid)
     parents_end.close()  # otherwise the connection would outlast the parent
+    _answer(work, parent)
+
+
+def _without_parent(work: Callable[[], T], _parent: Parent) -> T:
+    return work()
+
+
+def _start_interpreter(parent: Parent) -> None:
+    descriptor = parent.connection.fileno()
+    os.set_inheritable(descriptor, True)
+    program = f"import sys; sys.path[:] = sys.argv[1:]; import {__name__}; {__name__}._continue_on({descriptor})"
+    os.execv(sys.executable, [sys.executable, "-P", "-c", program, *sys.path])  # noqa: S606 (this very module)
+
+
+def _continue_on(descriptor: int) -> None:
+    parent = Parent(Connection(descriptor), os.getppid())
+    _answer(parent.receive(), parent)
+
+
+def _answer(work: Callable[[Parent], object], parent: Parent) -> None:
     try:
         parent.send(work(parent))
     except SystemExit as error:

@@ -52,7 +52,6 @@ class Period:
         if config.service != KEY_VALUE:  # `execute` checks the service's version, because other code may follow
             self._state.in_force.known_versions = Versions(NEWEST, sys.maxsize)
         self._state.calls.on_bug = self._on_bug
-        blocks.take_over()
         self._state.checkpoints.keep_blocks_in(blocks.store)
         self._executor = self._new_executor()
 

@@ -7,7 +7,7 @@ import pytest
 from bft.common.releases.importer import loaded
 from bft.execution.event_log import EventLog
 from bft.execution.state.keyspace import KeySpace
-from bft.ops.journal.reexecution import Reexecution
+from bft.ops.journal import reexecution
 from bft.service import Table
 from tests.campaigns.fuzz.followers import OtherProcess
 from tests.campaigns.fuzz.model import Violation
@@ -41,14 +41,14 @@ def test_the_fuzzer_detects_a_replay_that_imports_two_releases(monkeypatch):
     run._change_policy()
     run._add_rows()
     run._replicas.audit()
-    serve = Reexecution._serve
+    serve = reexecution._serve
 
-    def serve_after_another_import(self, parent):
+    def serve_after_another_import(parent, **options):
         with loaded(SERVICE, run.plan.releases[2]):
             pass
-        serve(self, parent)
+        serve(parent, **options)
 
-    monkeypatch.setattr(Reexecution, "_serve", serve_after_another_import)
+    monkeypatch.setattr(reexecution, "_serve", serve_after_another_import)
     with pytest.raises(Violation, match="differs from the journal"):
         run._replicas.audit()
 

@@ -5,7 +5,8 @@ import os
 import signal
 import subprocess
 import sys
-from decimal import getcontext
+from decimal import getcontext, localcontext
+from types import ModuleType
 
 import pytest
 
@@ -136,3 +137,16 @@ def test_an_interrupted_replay_of_a_hanging_service_leaves_nothing_behind(tmp_pa
         assert b"Traceback" not in command.stdout.read()  # returns only when the child has ended too
     assert command.returncode != 0
     assert not list(scratch.iterdir())
+
+
+def test_a_script_that_has_imported_the_service_does_not_affect_a_restore(tmp_path):
+    cluster = Till(tmp_path, FIRST)
+    cluster.add()
+    last = cluster.until_checkpoint()
+    module = sys.modules.setdefault(FIRST.name, ModuleType(FIRST.name))
+    try:
+        with localcontext():
+            exec(FIRST.files[b""], vars(module))  # noqa: S102 (as an import does)
+            assert restored_root(cluster) == cluster.state.checkpoints.root_at(last)
+    finally:
+        del sys.modules[FIRST.name]

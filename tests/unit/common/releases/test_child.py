@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import multiprocessing
 import os
 import signal
 import socket
@@ -81,3 +82,8 @@ async def test_a_child_can_run_its_own_event_loop():
 def test_any_thread_can_start_a_child():
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(in_child, os.getppid).result() == os.getpid()
+
+
+def test_a_worker_of_a_pool_can_start_a_child():
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        assert pool.apply(in_child, (os.getppid,)) == pool.apply(os.getpid)

@@ -1,5 +1,6 @@
 """Checks that this Python environment can load every release with which a replica would execute after a start."""
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -7,7 +8,7 @@ from bft.common.config import ReplicaConfig
 from bft.common.releases.inspection import inspect_release
 from bft.common.releases.kept import KEPT_RELEASES, find_by_digest
 from bft.common.releases.search_path import RELEASE_PATH
-from bft.errors import ConfigurationError
+from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.replica.storage.release_note import ReleaseNote
 
@@ -28,6 +29,8 @@ def check_needed_releases(
     loadable = set()
     for config in replicas:
         cluster = config.cluster
+        if config.data.exists() and not os.access(config.data, os.R_OK | os.X_OK):
+            raise EnvironmentFailure(f"cannot read {config.data}; run this as the user that owns the replica")
         note = ReleaseNote.read(config.data).taken_over(installed)
         if overriding and note.approved:
             note = note.overriding(note.approved[0], installed)

@@ -52,6 +52,7 @@ from bft.ops.machines.hosts import Unit, forget_directory, load_directories
 from bft.ops.machines.placement import Placement
 from bft.ops.moved_replicas import check_destination, copy_overrides, keep_listen_addresses, proposed_peer
 from bft.ops.progress import Report, TransferProgress, ignore
+from bft.ops.releases import check_installed
 from bft.ops.running.lifecycle import check_running
 from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, observe
@@ -207,18 +208,21 @@ class OwnReplicas:
         has_arrived = is_overridden and located == peer and site.listen is None
         check(MemberPlan(replicas=1, base_port=peer.port, hosts=[peer.host], listen=site.listen))
         moved = CardReplica(entry.public_key, *addresses_from(peer))
+        path = replicas_by_key(self._directory).get(entry.public_key)
+        restarts_here = path is not None and launcher.find(path) is not None and peer.host == located.host
+        if restarts_here and not has_arrived:
+            await asyncio.to_thread(check_installed, ClusterDirectory.open(self._directory), [replica], None)
         if moved != CardReplica.of(entry):
             stopping = [] if has_arrived else [entry.public_key]
             await self._wait_for_others(without=stopping, needed=len(self._own.cluster.replicas))
             await enact_card(self._own, next_card(self._own, replicas=[*self._without(entry.public_key), moved]))
         self._report(f"epoch {self._own.cluster.epoch}: replica {replica} is expected at {peer}")
         settings = listen_settings(moved, site.listen or peer.host) | {"listen_admin": f"127.0.0.1:{moved.admin.port}"}
-        path = replicas_by_key(self._directory).get(entry.public_key)
         if has_arrived:
             if path is not None:
                 keep_listen_addresses(path)
             return
-        if path is None or launcher.find(path) is None or peer.host != located.host:
+        if path is None or not restarts_here:
             assignments = ", ".join([f'{name} = "{value}"' for name, value in settings.items()])
             steps = f"move its directory there, put {assignments} into its replica.toml"
             if name := load_directories(self._directory).get(entry.public_key):

@@ -621,11 +621,14 @@ class Replica:
             self._context.note(effects.Convicted(accused, seq))
         if seq % self._context.parameters.checkpoint_interval == 0:
             self._take_checkpoint(seq)  # may release early proposals, so every part must know of the batch by now
+        self._resign_without_release()
+        if seq == self._fetched_until and self._catch_up.behind(seq):
+            self._catch_up.ask_batches(seq, state_at=self.stable.seq)
+
+    def _resign_without_release(self) -> None:
         lacks_release = not (self._executor.may_execute or self._executor.is_switching)
         if lacks_release and self.active and self._ordering.is_primary:
             self._requested_view_change = RequestedViewChange(ViewChangeCause.LEADERSHIP_TRANSFER, self.view)
-        if seq == self._fetched_until and self._catch_up.behind(seq):
-            self._catch_up.ask_batches(seq, state_at=self.stable.seq)
 
     def _take_checkpoint(self, seq: Seq) -> None:
         self._checkpoints.take(seq, self._executor.checkpoint())
@@ -774,6 +777,8 @@ class Replica:
             self._recovery.resume_signing()
             self._vote_for_checkpoints()
             self._restart_wait()  # the primary may have been waiting for the withheld votes
+            if self.last_executed >= self.stable.seq and not self._replacement.under_way:  # no other state is coming
+                self._resign_without_release()  # only the new process finds out that the import fails
         self._complaints.complain_if_due()
         self._leave_view_if_due()
         if self._current.active:

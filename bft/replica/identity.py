@@ -1,22 +1,32 @@
 """A replica's own key and certificate, which are checked before any port is opened and whenever the files change."""
 
+import os
 import ssl
 import time
-from dataclasses import dataclass
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Final
+from pathlib import Path
+from typing import Final, NamedTuple
 
 import structlog
 
 from bft.common.codec import alpn_protocols
 from bft.common.config import ClusterConfig, ReplicaConfig, read_file
 from bft.common.net.watched_files import WatchedFiles
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, InvalidCertificate, Role, verify_issued
 from bft_crypto.keys import InvalidKey, PrivateKey
 
 _log = structlog.get_logger()
+
+
+class IdentityFiles(NamedTuple):
+    """The contents of a replica's two PEM files."""
+
+    certificate: bytes
+    key: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +37,7 @@ class _Loaded:
     certificate: Certificate
     server_context: ssl.SSLContext
     client_context: ssl.SSLContext
+    files: IdentityFiles
 
 
 class OwnIdentity:
@@ -36,18 +47,26 @@ class OwnIdentity:
     a different key would be a different replica.
     """
 
-    def __init__(self, config: ReplicaConfig) -> None:
-        """Load the key and the certificate.  Raises ConfigurationError or EnvironmentFailure."""
+    def __init__(self, config: ReplicaConfig, inherited: IdentityFiles | None = None) -> None:
+        """Load the key and the certificate, or continue with the previous process's.  Raises BftError."""
         self._config = config
-        self._in_use = _load(config)
+        self._in_use = _load(config) if inherited is None else _load_inherited(config, inherited)
         self.key: Final = self._in_use.key
         self.subject: Final = self._in_use.certificate.subject_identity
+        on_disk = self._in_use
+        if inherited is not None:
+            with suppress(BftError):
+                on_disk = self._load_again()
         self._files = WatchedFiles(
             (config.certificate, config.key),
             self._load_again,
-            self._in_use,
+            on_disk,
             lambda reason: _log.warning("could not use the new certificate, keeping the current one", reason=reason),
         )
+
+    @property
+    def files_in_use(self) -> IdentityFiles:
+        return self._in_use.files
 
     def enter_epoch(self, config: ReplicaConfig) -> None:
         """Start trusting the CAs of the members in `config.cluster`."""
@@ -117,9 +136,23 @@ def _issuer_doubt(loaded: _Loaded, cluster: ClusterConfig) -> str:
     return ""
 
 
+def _load_inherited(config: ReplicaConfig, inherited: IdentityFiles) -> _Loaded:
+    """OpenSSL loads an identity only from a path, so this uses files in memory."""
+    with ExitStack() as stack:
+        paths = []
+        for content in inherited:
+            descriptor = os.memfd_create("identity")
+            stack.callback(os.close, descriptor)
+            os.fchmod(descriptor, 0o600)
+            os.write(descriptor, content)
+            paths.append(Path(f"/proc/self/fd/{descriptor}"))
+        return _load(replace(config, certificate=paths[0], key=paths[1]))
+
+
 def _load(config: ReplicaConfig) -> _Loaded:
     try:
-        certificate = Certificate.from_pem(read_file(config.certificate))
+        certificate_pem = read_file(config.certificate)
+        certificate = Certificate.from_pem(certificate_pem)
     except InvalidCertificate as error:
         raise ConfigurationError(f"{config.certificate}: {error}") from error
     subject = certificate.subject_identity
@@ -148,4 +181,4 @@ def _load(config: ReplicaConfig) -> _Loaded:
         raise ConfigurationError(str(error)) from error
     except OSError as error:
         raise EnvironmentFailure.of_file(config.key, error) from error
-    return _Loaded(key, certificate, server, client)
+    return _Loaded(key, certificate, server, client, IdentityFiles(certificate_pem, read_file(config.key)))

@@ -17,10 +17,11 @@ from bft.common.config import ReplicaConfig
 from bft.common.net.log_output import drain_output
 from bft.common.releases.inspection import Inspection
 from bft.errors import EnvironmentFailure
+from bft.replica.identity import IdentityFiles
 from bft.replica.rounds.rounds import PausedRounds
 from bft.replica.storage.directory import DirectoryLock
 
-# Its value is bft's version, followed by the descriptors of the memory file, the lock and `_PORTS`.  Another version
+# Its value is bft's version, followed by the descriptors of the memory file, the lock and `_PORTS`.  A later version
 # of bft may have been installed in the meantime, which only closes the descriptors.
 _VARIABLE: Final = "_BFT_HANDOVER"
 _PORTS: Final = ("peer", "client", "admin")
@@ -29,9 +30,10 @@ _PORTS: Final = ("peer", "client", "admin")
 class Handover(NamedTuple):
     """What a replica's process passes to the next one at a switch of releases."""
 
-    # These two are as the operator last started the replica, because the other members decide when it switches.
+    # The first three are not read from the files again, because the other members decide when it switches.
     config: ReplicaConfig
     installed: Inspection
+    identity: IdentityFiles
     paused: PausedRounds | None
     lock: DirectoryLock
     ports: dict[str, socket.socket]  # still listening, because the peers would replace a primary that refuses them
@@ -68,7 +70,7 @@ class Invocation:
 def _send(handover: Handover) -> str:
     memory = os.memfd_create("handover")
     with os.fdopen(memory, "wb", closefd=False) as file:
-        pickle.dump((handover.config, handover.installed, handover.paused), file)
+        pickle.dump((handover.config, handover.installed, handover.identity, handover.paused), file)
         file.seek(0)
     descriptors = [memory, handover.lock.descriptor, *[handover.ports[name].fileno() for name in _PORTS]]
     for descriptor in descriptors:
@@ -90,5 +92,5 @@ def _receive(value: str) -> Handover | None:
     for port in ports.values():
         port.setblocking(False)
     with os.fdopen(memory, "rb") as file:
-        config, installed, paused = pickle.load(file)  # noqa: S301 (written by this process before its `exec`)
-    return Handover(config, installed, paused, DirectoryLock(lock), ports)
+        config, installed, identity, paused = pickle.load(file)  # noqa: S301 (written by this process before its `exec`)
+    return Handover(config, installed, identity, paused, DirectoryLock(lock), ports)

@@ -163,6 +163,7 @@ class Node:
         identity = identity or OwnIdentity(config)
         identity.enter_epoch(config)
         identity.check_pinned()
+        self._identity: Final = identity
         limits = Limits.of(cluster.parameters)
         self._epochs = epochs or Epochs((cluster,))
         self._handoff = handoff
@@ -370,7 +371,10 @@ class Node:
         paused = self.rounds.pause()
         if self.data.snapshots is not None:
             await self.data.snapshots.commit()
-        return Handover(self._code.config, self._code.installed, paused, self.data.lock.duplicate(), ports)
+        code = self._code
+        return Handover(
+            code.config, code.installed, self._identity.files_in_use, paused, self.data.lock.duplicate(), ports
+        )
 
     async def close(self) -> None:
         """Write the pending records, close all connections and release the data directory."""

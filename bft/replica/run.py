@@ -91,6 +91,8 @@ def run(
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             handover = runner.run(serve(config, invocation.handover, make_replica=make_replica, make_state=make_state))
         if handover is not None:
+            # A blocked signal waits for the next process.  Otherwise pid 1 of a container would never receive it.
+            signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
             invocation.repeat(handover)
     except BftError as error:
         return _fail(error, directory)
@@ -158,6 +160,7 @@ async def serve(
         stop = asyncio.Event()
         for number in _STOP_SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
         new_node = partial(Node, make_replica=make_replica, make_state=make_state, code=code)
         handover = await _serve_epochs(config, code, new_node, handover, stop)
     if handover is not None:
@@ -175,7 +178,7 @@ async def _serve_epochs(
     handover: Handover | None,
     stop: asyncio.Event,
 ) -> Handover | None:
-    identity = OwnIdentity(config)
+    identity = OwnIdentity(config, handover.identity if handover else None)
     prepare_volume(config)
     epochs = known_epochs(config)
     key = identity.key.public.raw

@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -178,12 +179,40 @@ async def test_a_rolling_restart_waits_for_a_switch_and_fails_no_call(till: Proc
 def test_a_switch_ignores_files_that_were_edited_since_the_start(till: ProcessCluster, tmp_path: Path) -> None:
     start(till)
     for replica in range(4):
-        edits = f"(HOME / 'replica.toml').write_text('unfinished'); open('{tmp_path}/code/till.py', 'w').close()"
+        files = f"HOME / 'replica.toml', HOME / 'replica.crt', HOME / 'replica.key', '{tmp_path}/code/till.py'"
+        edits = f"for file in ({files}): open(file, 'w').close()"
         (till.replica(replica) / "mishap").write_text(f"{STEPS['before the exec']}\n{edits}")
     approve(till)
     wait_until(lambda: all(log_of(till, replica).count("may sign") == 2 for replica in range(4)))
     with bft.sync.connect(till.directory, timeout=60) as client:
         assert client.get(b"before") is not None
+
+
+@pytest.mark.slow
+def test_a_primary_that_cannot_import_the_successor_hands_over(till: ProcessCluster) -> None:
+    start(till)
+    (till.replica(0) / "mishap").write_text(f"{STEPS['after the exec']}\nraise ImportError('a library is missing')")
+    approve(till)
+    wait_until(lambda: bool(causes_of_view_changes(till)))
+    assert "not executing requests" in log_of(till, 0)
+
+
+@pytest.mark.slow
+def test_the_first_process_of_a_container_stops_after_a_signal_during_a_switch(till: ProcessCluster) -> None:
+    """The kernel drops the signals for which that process has no handler."""
+    isolated = ["unshare", "--pid", "--fork", "--kill-child"]
+    if subprocess.run([*isolated, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("unshare is not allowed here")
+    start(till)
+    kill(till, 3)
+    (till.replica(3) / "mishap").write_text(f"{STEPS['before the exec']}\nsignal.raise_signal(signal.SIGTERM)")
+    container = subprocess.Popen([*isolated, sys.executable, "-m", "bft.replica", till.replica(3)])
+    try:
+        approve(till)
+        assert container.wait(60) == 0
+    finally:
+        container.kill()
+        container.wait()
 
 
 @pytest.mark.slow

@@ -45,3 +45,5 @@ class ReleaseRules(Rules):
             self.fail("claimed to have a release that is not installed")
         elif known.is_recovering or known.is_repairing:
             self.fail("answered a roll call while it was not able to vote")
+        elif subject is not None and not known.has_state:
+            self.fail("made a statement about a release before it had caught up with its stable checkpoint")

@@ -169,8 +169,9 @@ import bft
 loop = importlib.import_module(sys.argv[1]).new_event_loop()
 client = loop.run_until_complete(bft.connect(sys.argv[2], timeout=120).__aenter__())
 session = client.status().session
-call = loop.create_task(client.cas(sys.argv[1], None, "once"))
-loop.run_until_complete(asyncio.sleep(0))
+while not client.status().in_flight:  # on a busy machine, the answer can arrive within that one pause
+    call = loop.create_task(client.cas(os.urandom(8), None, "once"))
+    loop.run_until_complete(asyncio.sleep(0))
 if not os.fork():
     try:
         loop.run_until_complete(call)

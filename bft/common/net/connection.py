@@ -4,12 +4,13 @@ TLS runs on in-memory buffers, one piece at a time.  Each call therefore takes a
 records look like, and a connection holds a bounded number of bytes apart from the frames that its owner has accounted
 for.  Each piece is decrypted before the next one is read, and the input ends as soon as TLS stops decrypting.
 
-Both ends of an open connection send a HEARTBEAT on every tick, because a proxy or a tunnel may keep a connection open
+An end that has sent nothing for a whole tick sends a HEARTBEAT, because a proxy or a tunnel may keep a connection open
 without forwarding anything.  Time is measured in ticks of the local event loop, so a process that was busy or stopped
 does not blame the other end: the whole pause counts as a single tick.
 """
 
 import asyncio
+import math
 import socket
 import ssl
 import time
@@ -45,6 +46,7 @@ from bft_crypto.certificates import InvalidCertificate, Subject, verify_issued
 from bft_crypto.tls import peer_certificate
 
 TICK_S: Final = 1.0
+_PHASES: Final = 4  # of a tick; more would cost more wake-ups, and fewer would make each of them longer
 SILENT_TICKS_MAX: Final = 5
 GREETING_TICKS_MAX: Final = 10
 SILENT: Final = f"silent for {SILENT_TICKS_MAX * TICK_S:g} s: the other end or a proxy in between is not responding"
@@ -114,6 +116,7 @@ class _LastTick:
     number: int = 0
     silent_ticks: int = 0  # consecutive ticks without a sign of life
     received_bytes: int = 0
+    written_bytes: int = 0  # before that tick's heartbeat, which therefore counts for the next one
     acknowledged_bytes: int = 0
 
 
@@ -164,7 +167,7 @@ class TlsConnection:
         self.begun: Final[asyncio.Future[None]] = self._loop.create_future()  # done once it is open or has failed
         self.lost: Final[asyncio.Future[None]] = self._loop.create_future()
         self._socket: Final = LazySocket(sock, self._on_readable, self._on_writable)
-        self._timer = self._loop.call_later(TICK_S, self._on_tick)
+        self._timer = self._loop.call_later(_until_tick_s(), self._on_tick)
         if self._strangers is not None:
             self._strangers.add(self, host, local_port(sock))
         if dialled is not None:
@@ -443,7 +446,7 @@ class TlsConnection:
     # --- liveness and closing
 
     def _on_tick(self) -> None:
-        """Check that the other end is alive, and send a heartbeat.
+        """Check that the other end is alive, and send a heartbeat if this end has been quiet.
 
         Unread input counts as a sign of life, unless the other end has stopped accepting what is sent to it.
         """
@@ -459,15 +462,18 @@ class TlsConnection:
             is_alive = True
         last.number += 1
         last.silent_ticks = 0 if is_alive else last.silent_ticks + 1
-        self._timer = self._loop.call_later(TICK_S, self._on_tick)
+        self._timer = self._loop.call_later(_until_tick_s(), self._on_tick)
         if self._socket.is_broken:
             self.close()
         elif last.silent_ticks > SILENT_TICKS_MAX:
             self.close(SILENT)
         elif self.is_open:
-            if not self.unsent_bytes:  # otherwise the waiting frames are the sign of life
+            is_quiet = self._written_bytes == last.written_bytes and not self.unsent_bytes
+            last.written_bytes = self._written_bytes
+            if is_quiet:
                 self.send(_HEARTBEAT)
-            self._on_writable()
+            if self.unsent_bytes or self._in_transit.ends:
+                self._on_writable()
         elif last.number >= GREETING_TICKS_MAX:
             self.close("timed out waiting for the other end's HELLO")
 
@@ -495,6 +501,11 @@ class TlsConnection:
             self._loop.call_soon(self._handler.on_closed, self)
         _finish(self.begun)
         _finish(self.lost)
+
+
+def _until_tick_s() -> float:
+    """Return about one tick, ending on a grid of the wall clock, so that connections share a wake-up at both ends."""
+    return TICK_S - math.remainder(time.time(), TICK_S / _PHASES)
 
 
 def _finish(future: "asyncio.Future[None]") -> None:

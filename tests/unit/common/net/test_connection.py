@@ -509,6 +509,31 @@ async def test_nothing_is_read_after_the_end_of_the_tls_stream(directory, ending
         assert len(frames) == (last_frames == QUERY)
 
 
+async def test_only_a_connection_that_was_quiet_for_a_whole_tick_gets_a_heartbeat(directory, monkeypatch):
+    monkeypatch.setattr(connections, "TICK_S", 3600)
+    async with accepted(directory) as (connection, _):
+        traffic = connection._settings.traffic
+        heartbeats = []
+        for is_busy in (True, True, False, False, False):
+            if is_busy:
+                connection.send(QUERY)
+                connection.flush()
+            before = traffic.sent
+            connection._timer.cancel()
+            connection._on_tick()
+            heartbeats.append(traffic.sent > before)
+        assert heartbeats == [False, False, True, False, True]
+
+
+def test_connections_that_begin_at_any_time_share_four_wake_ups_a_second(monkeypatch):
+    phases = set()
+    for now in [1_800_000_000 + each / 100 for each in range(300)]:
+        monkeypatch.setattr(time, "time", lambda now=now: now)
+        assert abs(connections._until_tick_s() - connections.TICK_S) <= connections.TICK_S / 8
+        phases.add((now + connections._until_tick_s()) % 1)
+    assert len(phases) == 4
+
+
 async def test_output_backlog_is_counted_and_stays_unencrypted_until_sent(directory):
     async with accepted(directory) as (connection, _):
         for number in range(16):

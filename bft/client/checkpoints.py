@@ -11,7 +11,8 @@ async def advance_to_checkpoint(
     """Send no-op requests, one at a time, until a checkpoint is due, and return the checkpoint's sequence number.
 
     `order_nothing` sends one such request and returns the sequence number of its batch, as `Admin.order_nothing` does.
-    The last `spare` batches before the checkpoint are left to the caller.
+    The primary usually fills most of the gap with empty batches.  The last `spare` batches, at most one, are left to
+    the caller.
     """
     interval = cluster.parameters.checkpoint_interval
     seq = await order_nothing()

@@ -270,6 +270,14 @@ class AgreedClock:
         due_ns = self._due_ns(lead_ns) or 0
         return max(0, due_ns - reading_ns)
 
+    @property
+    def may_have_due_work(self) -> bool:
+        """Whether the service would have work in a batch with the latest times that this replica accepts now."""
+        reading_ns = self.read_ns() + _AHEAD_NS
+        wall_ns = self._context.wall_ns + self._context.parameters.clock_bound_ns
+        due_ns = self._execution.executor.due_ns_at(wall_ns - reading_ns)
+        return due_ns is not None and due_ns <= reading_ns
+
     def is_due(self, batch: Batch, log: MessageLog) -> bool:
         """Return whether the service needs a batch that the primary has proposed, even if the batch is empty.
 

@@ -206,8 +206,11 @@ class Broadcast(Struct, frozen=True, gc=False):
     message: PeerMessage
 
 
+EVERY_CLIENT: ClientKey = b""
+
+
 class SendReply(Struct, frozen=True, gc=False):
-    """An instruction to send a reply or a refusal to a client."""
+    """An instruction to send a reply or a refusal to a client, or to `EVERY_CLIENT`."""
 
     client: ClientKey
     reply: Reply | EarlyReply | Refusal

@@ -39,6 +39,10 @@ class HeldBatch:
         self._wal = wal
 
     @property
+    def is_empty(self) -> bool:
+        return not (self.requests or self.accused)
+
+    @property
     def is_in_memory(self) -> bool:
         return self._batch is not None
 

@@ -50,6 +50,7 @@ class Ordering:
         self._executed_bytes = 0  # roughly the bytes executed during the last quarter of a timeout
         self._executed_ns = 0  # when that figure was last updated
         self._withheld: set[Seq] = set()  # fresh proposals that were accepted but have not had our PREPARE yet
+        self._abstains_until: Seq = 0  # the batches up to here were executed long before the current view began
 
     @property
     def is_primary(self) -> bool:
@@ -58,10 +59,8 @@ class Ordering:
     # --- proposing
 
     def has_capacity(self, *, last_executed: Seq) -> bool:
-        """Return whether the watermarks and the pipeline leave room for a proposal (batching without delay, §5.1.4)."""
-        in_flight = self.next_seq - 1 - last_executed
-        has_slot = self.next_seq <= self.log.high and in_flight < self._context.parameters.pipeline_depth
-        return has_slot and self.bytes_allowed(last_executed=last_executed) > 0
+        """Return whether the watermarks and the bytes in flight leave room for a proposal."""
+        return self.next_seq <= self.log.high and self.bytes_allowed(last_executed=last_executed) > 0
 
     def bytes_allowed(self, *, last_executed: Seq) -> int:
         """Return the maximum size of the next batch, in bytes.
@@ -219,8 +218,15 @@ class Ordering:
         """Return the certificate from the highest view for each prepared slot (the set P of a VIEW-CHANGE)."""
         return tuple(slot.prepared for slot in self.log if slot.prepared is not None)
 
-    def enter_view(self, pre_prepares: Iterable[Authenticated[PrePrepare]], bodies: Iterable[HeldBatch]) -> None:
-        """Adopt the headers of a NEW-VIEW.  A missing body is fetched before the PREPARE, never replaced by null."""
+    def enter_view(
+        self, pre_prepares: Iterable[Authenticated[PrePrepare]], bodies: Iterable[HeldBatch], *, last_executed: Seq
+    ) -> None:
+        """Adopt the headers of a NEW-VIEW.  A missing body is fetched before the PREPARE, never replaced by null.
+
+        Deviation (§4.4): a backup sends no PREPARE for a batch that it has executed more than a pipeline ago.  It keeps
+        that batch with its COMMITs and reports it in its STATUS, so a peer that still needs the batch fetches it.
+        """
+        self._abstains_until = last_executed - self._context.parameters.pipeline_depth
         elsewhere = {(body.seq, body.digest): body for body in bodies}
         self.next_seq = self.log.low + 1
         for header in pre_prepares:
@@ -377,7 +383,9 @@ class Ordering:
         slot.batch = held
         slot.accepted_ns = self._context.now_ns
         prepare = None
-        abstains = slot.seq in self._withheld or slot.seq in self.late_votes.in_doubt
+        abstains = (
+            slot.seq in self._withheld or slot.seq in self.late_votes.in_doubt or slot.seq <= self._abstains_until
+        )
         if not (self.is_primary or self._context.recovering or abstains):
             prepare = self._context.sign(Prepare(header, self._context.id))
             slot.prepares[self._context.id] = prepare

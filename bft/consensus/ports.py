@@ -156,6 +156,15 @@ class Executor(Protocol):
         """Return whether the client with this certified name is known to have a right.  Replicas may disagree."""
         ...
 
+    def is_entitled(self, request: Request) -> bool:
+        """Return whether the request's session belongs to an administrator, or to a client that `has_any_right`."""
+        ...
+
+    @property
+    def pads_ahead(self) -> bool:
+        """Whether the version in force guarantees that all replicas keep up with padding (see `EmptyBatches`)."""
+        ...
+
     def due_ns_at(self, lead_ns: int) -> int | None:
         """Return the reading of the agreed clock at which time alone will change the state, or None if it never will.
 

@@ -57,6 +57,7 @@ from bft.consensus.recovery.rejoin_help import AmnesiacHelper, RequestedViewChan
 from bft.consensus.recovery.restart import Recovery
 from bft.consensus.recovery.retransmission import Retransmission
 from bft.consensus.recovery.state_transfer import CatchUp, StateReplacement, StateServer
+from bft.consensus.replies import announce_view
 from bft.consensus.scheduling.cost import Tenant
 from bft.consensus.scheduling.disk_guard import TRANSIENT_BYTES, DiskGuard, DiskUse
 from bft.consensus.scheduling.journal_guard import JournalGuard
@@ -383,13 +384,26 @@ class Replica:
         if not self._may_propose():
             return False
         proofs = self._ordering.unrecorded(last_executed=self.last_executed, convictions=self._executor.convictions)
+        if not self._is_in_pipeline(self._ordering.next_seq):
+            return not proofs and self._pad_ahead()
         if not (self._is_worth_a_batch() or proofs or self._empty_batches.primary_needs_one()):
             return False
         batch = self._next_batch(proofs)
-        if not (batch.requests or batch.evidence or self._empty_batches.primary_needs_one()):
+        if batch.is_empty and not self._empty_batches.primary_needs_one():
             return False
+        self._empty_batches.on_accepted(self._ordering.next_seq, batch)
         self._ordering.propose(batch)
         return True
+
+    def _pad_ahead(self) -> bool:
+        """Propose an empty batch beyond the pipeline, unless a request is waiting for the pipeline to drain."""
+        if self._pending.batcher.ready_count(self._context.now_ns):
+            return False
+        self._ordering.propose(Batch(self._context.wall_ns, (), (), self._clock.propose_ns()))
+        return True
+
+    def _is_in_pipeline(self, seq: Seq) -> bool:
+        return seq <= self.last_executed + self._context.parameters.pipeline_depth
 
     def _may_propose(self) -> bool:  # noqa: PLR0911 (guards)
         """Return whether every rule allows a PRE-PREPARE for the next sequence number now."""
@@ -409,7 +423,9 @@ class Replica:
             return False
         if not self._has_work():
             return False
-        # Backups vote only between the watermarks and within the pipeline.
+        # Backups vote only within the pipeline, except for padding, and only between the watermarks.
+        if not (self._is_in_pipeline(self._ordering.next_seq) or self._empty_batches.primary_pads_ahead()):
+            return False
         if not self._ordering.has_capacity(last_executed=self.last_executed):
             return False
         # Our reading of the agreed clock may be far behind, and the cluster would lose that time.
@@ -501,7 +517,7 @@ class Replica:
 
     def _has_purpose(self, seq: Seq, batch: Batch) -> bool:
         """Return whether a batch has content, or this backup knows why an empty one is needed."""
-        return bool(batch.requests or batch.evidence) or self._empty_batches.backup_expects(seq, batch)
+        return not batch.is_empty or self._empty_batches.backup_expects(seq, batch)
 
     def _wait_for_clock(self, sender: ReplicaId, proposal: Proposal) -> None:
         self._ahead.keep(sender, proposal)
@@ -516,10 +532,11 @@ class Replica:
             self._amnesiac_helper.note_unasked(header.replica)
         if self._ordering.is_open(header.seq) and not self._lacks_state:
             self._clock.on_proposal(batch.clock_ns)
+        self._empty_batches.on_accepted(header.seq, batch)
         self._ordering.accept(proposal, may_vote=may_vote)
 
     def _may_vote(self, seq: Seq, batch: Batch | HeldBatch) -> bool:
-        """Return whether a backup may vote for a fresh batch now: it must be in the pipeline and have a safe reading.
+        """Return whether a backup may vote for a fresh batch now: it must be near execution and have a safe reading.
 
         Without this rule, a faulty primary could leave behind a whole window of prepared, expensive batches, which the
         next view would have to execute first.  A replica that is missing the state cannot check either condition, but
@@ -527,8 +544,8 @@ class Replica:
         """
         if self._lacks_state:
             return self._ordering.count_votes(seq, batch.digest) >= self.quorums.weak
-        is_in_pipeline = seq <= self.last_executed + self._context.parameters.pipeline_depth
-        return is_in_pipeline and self._clock.is_safe(batch.clock_ns, seq)
+        is_near = self._is_in_pipeline(seq) or (batch.is_empty and self._empty_batches.may_be_ahead(seq))
+        return is_near and self._clock.is_safe(batch.clock_ns, seq)
 
     @property
     def _lacks_state(self) -> bool:
@@ -818,6 +835,7 @@ class Replica:
         self._clock.enter_view(max([header.message.seq for header in message.pre_prepares], default=0))
         self._stop_watching_primary()
         self._view_changes.enter(new_view)
+        announce_view(self._context, message.view)
         self._equivocation.keep(message)
         self._ordering.leave_view()
         bodies = self._view_changes.take_bodies()
@@ -825,7 +843,7 @@ class Replica:
         if self._ordering.is_primary:
             self._clock.lead(again)
         self._pending.enter_view()
-        self._ordering.enter_view(message.pre_prepares, (*bodies, *again))
+        self._ordering.enter_view(message.pre_prepares, (*bodies, *again), last_executed=self.last_executed)
         self._add_unfinished()
         self._retransmission.fetch_bodies()
         self._release_early()

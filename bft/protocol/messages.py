@@ -92,6 +92,7 @@ SERVICE_KINDS = RequestKind.APPLICATION, RequestKind.QUERY  # the service execut
 # The kind and the operations of the no-op that a client sends, for example in place of a request that was refused.
 NO_OP = RequestKind.NO_OP, (b"",)
 URGENT_NO_OP = RequestKind.NO_OP, (b"\0",)  # overtakes like a lease renewal, so that a client can measure its path
+WANTS_CHECKPOINT = b"checkpoint"  # as the operation of an OFFSET request: a hint to the primary that execution ignores
 
 
 @final
@@ -118,6 +119,10 @@ class Request(Struct, frozen=True, gc=False):
         """Whether this is a no-op that acknowledges itself, with which a client closes its session."""
         return self.kind is RequestKind.NO_OP and self.acked >= self.number
 
+    @property
+    def wants_checkpoint(self) -> bool:
+        return self.kind is RequestKind.OFFSET and self.operations == (WANTS_CHECKPOINT,)
+
 
 RequestId: TypeAlias = tuple[ClientKey, SessionId, int]
 
@@ -134,6 +139,10 @@ class Batch(Struct, frozen=True, dict=True):
     def clock_ns(self) -> int:
         """The batch's reading of the agreed clock, in nanoseconds."""
         return self.reading_ns or self.time_ns
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.requests or self.evidence)
 
     @_Cached
     def digest(self) -> Digest:

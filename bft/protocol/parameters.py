@@ -34,6 +34,9 @@ class Thresholds:
     milestone_intervals: int = 16  # checkpoints between two milestones, which peers keep for a lagging replica
     repair_intervals: int = 16  # a state that goes wrong again within this many checkpoints will always do so
     rejoin_grants_max: int = 5  # the grants that a peer can save up; `AmnesiacHelper.tolerates_batch` allows no more
+    padding_depth: int = 32  # the empty batches that may be in flight on the way to a checkpoint
+    padding_interval_ns: int = 5 * SECOND  # all clients together earn the padding for one checkpoint in this time
+    padding_grants_max: int = 5  # and can save up this many
     handover_ns: int = 5 * SECOND  # a primary that is about to stop waits this long for a checkpoint
     roll_call_repeat_ns: int = 2 * SECOND  # how often a replica checks whether it is ready, and asks a newcomer
     journal_repeat_ns: int = 2 * SECOND  # how often it resends its latest signature of the journal

@@ -134,6 +134,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         slowdowns=chance.choice((0, 0, 0, 1, 2)),
         interruptions=sometimes(0.5, 3),
         handovers=sometimes(0.5, 4),
+        checkpoint_requests=random.Random(f"checkpoint requests {seed}").choice((0, 0, 2, 6)),
         keyed=is_keyed,
     )
     options = with_small_limits(options)
@@ -214,6 +215,9 @@ def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict
         milestone_intervals=2,
         repair_intervals=2,
         rejoin_grants_max=2,
+        padding_depth=window,
+        padding_interval_ns=4 * interval_ns,
+        padding_grants_max=2,
         handover_ns=2 * interval_ns,
         roll_call_repeat_ns=2 * interval_ns,
         journal_repeat_ns=8 * interval_ns,

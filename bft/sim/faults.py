@@ -163,6 +163,7 @@ class Faults:
             ("halt", options.halts, self._install_wrong_code),
             ("question", options.questions, self._ask),
             ("request", options.extra_requests, self._request),
+            ("checkpoint-request", options.checkpoint_requests, self._request_checkpoint),
         )
         for kind, count, strike in kinds:
             for index in range(count):
@@ -473,6 +474,10 @@ class Faults:
         """Submit an extra request.  It is scheduled like a fault, so that the cluster has work at the worst moments."""
         if not self.is_healed:
             self._random.choice(self._clients).request_once_more()
+
+    def _request_checkpoint(self) -> None:
+        if not self.is_healed:
+            self._random.choice(self._clients).request_checkpoint()
 
     def _ask(self) -> None:
         self._operator.ask(self._victim(), self._random)

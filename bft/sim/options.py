@@ -157,6 +157,7 @@ class SimOptions:
     slowdowns: int = 0  # faults in which a replica takes long for each frame, and is often paused inside a round
     interruptions: int = 0  # restarts that are followed by another stop, clean or not, during the recovery
     handovers: int = 0  # some replicas pause their execution and resume it in a new process, as at a switch of releases
+    checkpoint_requests: int = 0  # a client asks for padding
     planned_stops: int = 0  # the replica transfers leadership first, and is started again
     power_losses: int = 0  # affect some or all replicas at once; half of them occur right after a late vote
     clock_offset_ns: int = 0  # wall clocks differ by up to twice this

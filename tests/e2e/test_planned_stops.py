@@ -68,6 +68,15 @@ async def test_a_rolling_restart_ends_with_the_primary_and_fails_no_call(cluster
 
 
 @pytest.mark.slow
+def test_a_rolling_restart_asks_for_a_checkpoint_first(running: ProcessCluster) -> None:
+    for key in "ab":
+        running.bft("kv", "put", key, "value", "--cluster", running.directory)
+    wait_until(lambda: works(running))
+    running.bft("cluster", "restart", running.directory, "--replica", "2")
+    assert "snapshot=128" in (running.replica(2) / launcher.LOG_FILE).read_text().replace('": ', "=")
+
+
+@pytest.mark.slow
 async def test_a_rolling_restart_with_500_connected_clients_fails_no_call(cluster: ProcessCluster) -> None:
     """The clients call in turn with their default timeout, and each calls once more after the restart."""
     allow_open_files(4096)

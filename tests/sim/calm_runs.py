@@ -9,7 +9,7 @@ from bft.sim.search.shrinking import Failure, attempt
 
 FAULTS = (
     *("holds", "stalls", "blind_spots", "lies", "volleys", "halts", "partitions", "crashes", "power_losses", "pauses"),
-    "handovers",
+    *("handovers", "checkpoint_requests"),
     *("planned_stops", "clock_steps", "lost_disks", "rollbacks", "damages", "low_disks", "changes", "outsiders"),
     *("slowdowns", "interruptions"),
 )

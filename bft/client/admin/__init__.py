@@ -25,7 +25,7 @@ from bft.execution.governance.policy import Policy
 from bft.execution.governance.settings import decode_settings
 from bft.protocol.contract.canonical import DECLARATIONS
 from bft.protocol.messagepack import unpack
-from bft.protocol.messages import RequestKind
+from bft.protocol.messages import WANTS_CHECKPOINT, RequestKind
 from bft.protocol.values.declarations import Declarations
 from bft_crypto.keys import SigningKey
 from bft_crypto.signatures import MemberStatement
@@ -82,12 +82,12 @@ class Admin:
         return Policy.decode((await self._request(RequestKind.POLICY, b"")).value)
 
     async def order_nothing(self) -> int:
-        """Send a no-op request, and return the sequence number of its batch.
+        """Send a no-op request that asks the primary to hurry to a checkpoint, and return its batch's sequence number.
 
         >>> await admin.order_nothing() > 0
         True
         """
-        return (await self._request(RequestKind.OFFSET, b"")).seq
+        return (await self._request(RequestKind.OFFSET, WANTS_CHECKPOINT)).seq
 
     async def settings(self) -> dict[str, int]:
         """Return the settings that have been changed by admin commands. All others still have their initial values.

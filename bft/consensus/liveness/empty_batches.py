@@ -7,7 +7,10 @@ Some things happen only when a batch is executed, so an idle cluster has to orde
 - A disk is running out of space, and the next checkpoint would free some.
 - The journal needs a checkpoint, so that its latest entries are signed.
 - An amnesiac needs a checkpoint before it may sign again.
+- A client has asked for a checkpoint, for example for a receipt or a backup.
 - The service has work that is due, such as the end of a lease.
+
+All but the last lead to a checkpoint, and are called *padding*.  Many such batches may be in flight at once.
 
 The primary's list is `EmptyBatches.primary_needs_one`, and a backup's is `EmptyBatches.backup_expects`.  A backup
 cannot see every reason that the primary has, for example a leadership transfer, so it also accepts a limited number of
@@ -25,7 +28,9 @@ from bft.consensus.ports import BatchOutcomes
 from bft.consensus.recovery.amnesia import AmnesiaGuard
 from bft.consensus.recovery.rejoin_help import AmnesiacHelper
 from bft.consensus.scheduling.disk_guard import DiskGuard
-from bft.protocol.messages import Batch, DiskRoom, Seq
+from bft.protocol.messages import Batch, DiskRoom, Request, Seq
+
+LEFT_TO_CLIENT = 2  # the last batches before its checkpoint, so that its own requests do not go beyond that
 
 
 class EmptyBatches:
@@ -54,38 +59,37 @@ class EmptyBatches:
         self._amnesiac_helper = amnesiac_helper
         self._leadership_transfer = leadership_transfer
         self._is_idle = False  # whether a whole status interval without a batch has passed since the last request
+        self._asked_until: Seq = 0  # the end of the padding that a client has asked for
+        self._repaid_ns = 0  # monotonic: when the clients will have earned all of their grants back
 
     # --- the two lists
 
     def primary_needs_one(self) -> bool:
-        """Return whether the primary should propose its next batch even if it is empty.
-
-        Except at the end of an epoch, only a few empty batches are in flight at a time, so that the pipeline always has
-        capacity for requests.
-        """
+        """Return whether the primary should propose its next batch even if it is empty."""
         seq = self._ordering.next_seq
-        if self._execution.wants_batch(seq):  # no limit, because all replicas are waiting for the end of the epoch
-            return True
-        in_flight = seq - 1 - self._execution.last_executed
-        several = max(1, self._context.parameters.pipeline_depth // 2)
-        if in_flight < several and (self._leadership_transfer.wants_batch(seq) or self._helps_disk(seq)):
-            return True  # one batch at a time would take too long in a busy cluster
-        if in_flight:
-            return False
-        if self._is_idle and self._execution.completes_journal(seq, self._clock.read_ns()):
-            return True
-        return self._amnesiac_helper.wants_batch(seq) or self._clock.due_in_ns() == 0
+        return self._primary_pads(seq) or (seq == self._execution.last_executed + 1 and self._clock.due_in_ns() == 0)
+
+    def _primary_pads(self, seq: Seq) -> bool:
+        return (
+            self._is_awaited(seq)
+            or self._leadership_transfer.wants_batch(seq)
+            or self._helps_disk(seq)
+            or (self._is_idle and self._execution.completes_journal(seq, self._clock.read_ns()))
+        )
 
     def backup_expects(self, seq: Seq, batch: Batch) -> bool:
         """Return whether a backup knows of a reason for the empty batch that the primary has proposed at ``seq``."""
         return (
-            self._amnesiac_helper.wants_batch(seq)
-            or self._execution.wants_batch(seq)
+            self._is_awaited(seq)
             or self._execution.frees_space(seq)
             or self._execution.completes_journal(seq, batch.clock_ns)
             or seq <= self._amnesia.until
             or self._clock.is_due(batch, self._ordering.log)
         )
+
+    def _is_awaited(self, seq: Seq) -> bool:
+        """Return whether a client, an amnesiac or the end of the epoch needs a batch at ``seq``."""
+        return seq <= self._asked_until or self._amnesiac_helper.wants_batch(seq) or self._execution.wants_batch(seq)
 
     def _helps_disk(self, seq: Seq) -> bool:
         """Return whether an empty batch at ``seq`` helps a disk that is short of space.
@@ -94,6 +98,52 @@ class EmptyBatches:
         """
         is_wanted = self._disk.is_tight or (self._is_idle and self._disk.least is not DiskRoom.AMPLE)
         return is_wanted and self._execution.frees_space(seq)
+
+    # --- beyond the pipeline
+
+    def may_be_ahead(self, seq: Seq) -> bool:
+        """Return whether an empty batch at ``seq`` may be in flight although it is beyond the pipeline.
+
+        The pipeline bounds the work that a request can find ahead of it.  Even an empty batch runs the work that is
+        due, and a request may make work due, so this requires that there is neither.
+        """
+        executed = self._execution.last_executed
+        if seq > executed + self._context.parameters.thresholds.padding_depth:
+            return False
+        if not self._execution.executor.pads_ahead or self._clock.may_have_due_work:
+            return False
+        slots = map(self._ordering.log.get, range(executed + 1, seq))
+        return all(slot is not None and slot.batch is not None and slot.batch.is_empty for slot in slots)
+
+    def primary_pads_ahead(self) -> bool:
+        seq = self._ordering.next_seq
+        return self._primary_pads(seq) and self.may_be_ahead(seq)
+
+    # --- clients that ask for a checkpoint
+
+    def on_accepted(self, seq: Seq, batch: Batch) -> None:
+        """Note the requests for a checkpoint in a batch that this replica proposes or accepts.
+
+        The primary grants them within a ration that all tenants share.  A backup expects the padding in any case,
+        because a faulty primary could just as well repeat the request in every batch.
+        """
+        asking = [each.message for each in batch.requests if each.message.wants_checkpoint]
+        until = seq + -seq % self._context.parameters.checkpoint_interval - LEFT_TO_CLIENT
+        if asking and until > max(seq, self._asked_until) and (not self._ordering.is_primary or self._grant(asking)):
+            self._asked_until = until
+
+    def _grant(self, asking: list[Request]) -> bool:
+        """Spend a grant on the requests, and return whether that was possible."""
+        executor = self._execution.executor
+        thresholds = self._context.parameters.thresholds
+        now_ns = self._context.now_ns
+        repaid_ns = max(now_ns, self._repaid_ns) + thresholds.padding_interval_ns
+        if repaid_ns - now_ns > thresholds.padding_grants_max * thresholds.padding_interval_ns:
+            return False
+        if not (executor.pads_ahead and any(map(executor.is_entitled, asking))):
+            return False
+        self._repaid_ns = repaid_ns
+        return True
 
     # --- idleness
 

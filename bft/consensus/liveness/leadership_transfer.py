@@ -1,7 +1,7 @@
 """Transfers leadership away from a primary that is about to stop, so that a planned stop causes no timeout.
 
 1. The primary keeps leading until a checkpoint is stable and saved, proposing empty batches if there are too few
-   requests.  A new view votes again on everything after the last stable checkpoint, and clients would wait for that.
+   requests.  A view change has to prove every batch after the last stable checkpoint, and clients would wait for that.
 2. It stops proposing and lets the proposed batches commit.
 3. It sends a VIEW-CHANGE for the next view, or for the one after that if the next primary is unreachable, recovering or
    behind.  All backups follow immediately (see ``ViewChanges.primary_left``).
@@ -122,12 +122,20 @@ class LeadershipTransfer:
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         """Note whether the sender could take over as primary.  A replica that is too far behind could not propose."""
-        is_behind = status.last_executed + self._context.parameters.pipeline_depth < self._execution.last_executed
         is_recovering = status.clock_ns == 0
-        if status.active and not is_recovering and not is_behind:
+        if status.active and not is_recovering and not self._is_behind(status.last_executed):
             self._can_lead_ns[sender] = self._context.now_ns
         else:
             self._can_lead_ns.pop(sender, None)
+
+    def _is_behind(self, executed: Seq) -> bool:
+        """Return whether a peer lags by more than a pipeline.  Padding does not count, because it outruns a STATUS."""
+        parameters = self._context.parameters
+        lag = self._execution.last_executed - executed
+        if lag > parameters.pipeline_depth + 2 * parameters.thresholds.padding_depth:
+            return True
+        missing = map(self._execution.executed_batches.get, range(executed + 1, executed + lag + 1))
+        return sum([each is None or not each.batch.is_empty for each in missing]) > parameters.pipeline_depth
 
     def hand_over(self) -> View:
         """Return the view to move past: the current one, or the next one if only the primary after that could lead."""

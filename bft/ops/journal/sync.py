@@ -10,13 +10,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bft.client import NotAuthorised, connect
-from bft.client.admin import POLL_S, Admin, JournalReader, NotServed, ProvenHead
-from bft.client.checkpoints import advance_to_checkpoint
+from bft.client import NotAuthorised
+from bft.client.admin import POLL_S, JournalReader, NotServed, ProvenHead
 from bft.client.lies import CLUSTER, LIES, LieKind
 from bft.common.proofs.journal import ProvenCheckpoint
 from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories, compare
 from bft.errors import BftError, EnvironmentFailure, NoQuorum, StorageFailure, VerificationFailed
+from bft.ops.checkpoints import reach_checkpoint
 from bft.ops.journal.archive.files import PRIVATE, PUBLIC
 from bft.ops.journal.archive.opening import ArchiveExtent, Progress
 from bft.ops.journal.archive.reader import Archive
@@ -52,12 +52,7 @@ class Synced(NamedTuple):
 
 def drive_to_checkpoint(cluster: Path, identity: str, timeout_s: float) -> Seq:
     """Send no-op requests until a checkpoint is due, and return its sequence number.  Raises BftError."""
-
-    async def drive() -> Seq:
-        async with connect(cluster, identity=identity, timeout=timeout_s) as client:
-            return await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)
-
-    return asyncio.run(drive())
+    return asyncio.run(reach_checkpoint(cluster, identity, timeout_s))
 
 
 def sync_archive(

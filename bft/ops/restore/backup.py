@@ -11,9 +11,8 @@ from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
 
-from bft.client import NotAuthorised, connect
-from bft.client.admin import Admin, NoRight, StateReader, discover
-from bft.client.checkpoints import advance_to_checkpoint
+from bft.client import NotAuthorised
+from bft.client.admin import NoRight, StateReader, discover
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.common.codec import Limits, encode_body
 from bft.common.config import ClusterConfig, ReplicaConfig, load_replica, read_file
@@ -34,6 +33,7 @@ from bft.execution.governance.revocations import Revocations
 from bft.execution.state.blocks import Blocks
 from bft.execution.state.remnants import Remnants
 from bft.execution.state.snapshot import Snapshot
+from bft.ops.checkpoints import reach_checkpoint
 from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
 from bft.ops.founding import new_cluster
 from bft.ops.founding.certificates import unusable_is_misconfigured
@@ -102,7 +102,7 @@ def take_backup(
     due = 0
     try:
         if fresh:
-            due = asyncio.run(_advance_to_checkpoint(directory, identity))
+            due = asyncio.run(reach_checkpoint(directory, identity))
         epochs = asyncio.run(discover(epochs, who))
         while True:
             try:
@@ -440,8 +440,3 @@ def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
     state = first_state(old.old, inputs)
     genesis = Genesis(state.root, state.export(), config.service_options, config.parameters, old.releases_to_keep())
     return replace(terms, service=config.service, genesis=genesis)
-
-
-async def _advance_to_checkpoint(cluster: Path, identity: str | Path) -> int:
-    async with connect(cluster, identity=identity) as client:
-        return await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)

@@ -4,9 +4,7 @@ import asyncio
 import time
 from typing import Final
 
-from bft.client import connect
-from bft.client.admin import Admin, BadResponse, connected
-from bft.client.checkpoints import advance_to_checkpoint
+from bft.client.admin import BadResponse, connected
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.common.codec import Defragment
 from bft.common.config import ClusterConfig
@@ -14,6 +12,7 @@ from bft.common.config.status import ReportedStatus
 from bft.common.escaping import plain
 from bft.common.net.tcp import explain
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument, InvalidMessage
+from bft.ops.checkpoints import reach_checkpoint
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report, ignore
 from bft.ops.status.replica_status import read_status
@@ -46,7 +45,7 @@ def defragment(
     own = [entry.id for entry in config.replicas if entry.member == who.subject.member]
     if only is not None and only not in own:
         raise InvalidArgument(f"replica {only} is not among your member's replicas: {_listed(own)}")
-    seq = asyncio.run(_reach_checkpoint(cluster, identity))
+    seq = asyncio.run(reach_checkpoint(cluster.directory, identity))  # until then, deleted data occupies its blocks
     left = own if only is None else [only]
     while left:
         replica = left.pop(0)
@@ -69,12 +68,6 @@ def defragment(
 
 def _listed(replicas: list[int]) -> str:
     return ", ".join(map(str, replicas)) or "none"
-
-
-async def _reach_checkpoint(cluster: ClusterDirectory, identity: str) -> int:
-    """Force a checkpoint.  Deleted data occupies its blocks until the next one, which an idle cluster never takes."""
-    async with connect(cluster.directory, identity=identity) as client:
-        return await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)
 
 
 async def _defragment(config: ClusterConfig, replica: int, identity: ClientIdentity, seq: int) -> tuple[int, int]:

@@ -3,12 +3,14 @@
 import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from shlex import quote
 from typing import Final
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.releases.release import Release
 from bft.errors import BftError, ServiceError
+from bft.ops.checkpoints import reach_checkpoint
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import check_installed, last_in_force, not_approved, override
@@ -34,6 +36,7 @@ from bft.ops.status.versions import claimed_code, claimed_versions, require_supp
 from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.2
+_CHECKPOINT_WAIT_S: Final = 3.0
 
 
 def restart_rolling(
@@ -101,6 +104,7 @@ class RollingRestart:
                 replica = _first_of(candidates, verdict)
                 if replica != announced:
                     announced = replica
+                    self._shorten_replay(observations[replica], verdict)
                     action = "is the primary, transfers leadership and stops" if replica == verdict.primary else "stops"
                     self._report(f"replica {replica} {action}")
                 began = time.monotonic()
@@ -116,6 +120,18 @@ class RollingRestart:
                 text = f"restart aborted, because stopping another replica would block clients: {why}"
                 raise NotReady(text, log_tail=())
             time.sleep(_POLL_S)
+
+    def _shorten_replay(self, observation: Observation, verdict: Verdict) -> None:
+        """Ask for a checkpoint, so that the replica has nothing to replay.  The restart goes ahead even if that fails.
+
+        A replica of a custom service keeps its replay, which reveals a library that has changed the results.
+        """
+        config = self._cluster.config
+        unsaved = observation.status.last_executed - observation.status.stable_checkpoint.seq
+        if config.service == KEY_VALUE and verdict.progress and unsaved > config.parameters.pipeline_depth:
+            with suppress(BftError, TimeoutError):
+                reaching = reach_checkpoint(self._cluster.directory, administrator_of(self._cluster).directory)
+                asyncio.run(asyncio.wait_for(reaching, _CHECKPOINT_WAIT_S))
 
     def _is_useless(self, observation: Observation) -> bool:
         """Check whether a replica executes nothing until it is restarted, so that stopping it cannot do any harm."""

@@ -25,6 +25,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     closes_sessions: bool  # a session that its client has closed is evicted before any live one
     orders_statements: bool  # a replica's statement about a release names its place in the history
     orders_fields: bool  # a call must list the required fields of a `kw_only` dataclass first
+    pads_ahead: bool  # no result changes, but every replica votes for many empty batches at once, and for a client's
 
 
 _VERSION_3: Final = Rules(
@@ -36,9 +37,12 @@ _VERSION_3: Final = Rules(
     closes_sessions=False,
     orders_statements=False,
     orders_fields=False,
+    pads_ahead=False,
 )
 _VERSION_4: Final = replace(_VERSION_3, switches_code=True, names_subscribers=True)
-_VERSION_5: Final = replace(_VERSION_4, closes_sessions=True, orders_statements=True, orders_fields=True)
+_VERSION_5: Final = replace(
+    _VERSION_4, closes_sessions=True, orders_statements=True, orders_fields=True, pads_ahead=True
+)
 
 RULES: Final = MappingProxyType(
     {

@@ -13,6 +13,7 @@ from typing import Final
 
 from bft.common.codec import Limits
 from bft.common.net.remote import Remote
+from bft.consensus.effects import EVERY_CLIENT
 from bft.consensus.events import ClientGone, Connected, Event, Unreachable
 from bft.execution.governance.ports import RevokedCertificates
 from bft.protocol.messages import ClientKey, Refusal, ReplicaId
@@ -268,6 +269,6 @@ class Connections:
         """
         known = self._clients.get(client)
         if known is None or not self.knows_admitted:
-            return ()
+            return self.of_clients if client == EVERY_CLIENT and self.knows_admitted else ()
         connection = known.sessions.get(session)
         return tuple(known.connections) if connection is None else (connection,)

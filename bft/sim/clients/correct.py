@@ -15,7 +15,7 @@ from bft.errors import ApplicationError, BftError
 from bft.execution.governance.pending_commands import CommandKind, encode_decision
 from bft.execution.governance.policy import Policy
 from bft.kv.encoding import encode_lease_grant, encode_lease_keep_alive
-from bft.protocol.messages import Authenticated, ClientKey, Digest, ReplicaId, Request, RequestKind
+from bft.protocol.messages import WANTS_CHECKPOINT, Authenticated, ClientKey, Digest, ReplicaId, Request, RequestKind
 from bft.sim import typed_service
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.byzantine_clients import ClientBehaviour, ClientContext
@@ -394,6 +394,9 @@ class SimulatedClient:
     def request_batch(self) -> None:
         """Submit a request that does nothing, so that the primary has to order a batch."""
         self._govern(RequestKind.NO_OP, b"")
+
+    def request_checkpoint(self) -> None:
+        self._govern(RequestKind.OFFSET, WANTS_CHECKPOINT)
 
     def approve(self, digest: Digest) -> None:
         """Approve a proposal on behalf of the client's member."""

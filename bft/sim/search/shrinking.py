@@ -29,6 +29,7 @@ _COUNTED = {  # field of SimOptions: name of the faults
     "damages": "damage",
     "low_disks": "low-disk",
     "handovers": "handover",
+    "checkpoint_requests": "checkpoint-request",
     "planned_stops": "planned-stop",
     "power_losses": "power-loss",
     "holds": "hold",

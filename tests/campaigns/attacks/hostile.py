@@ -33,7 +33,7 @@ from bft.common.config import Address, ClusterConfig, load_cluster, load_replica
 from bft.common.config.first_values import first_values
 from bft.common.net.connection import TICK_S
 from bft.execution.governance.pending_commands import CommandKind, encode_decision
-from bft.protocol.messages import Outcome, Request, RequestKind
+from bft.protocol.messages import WANTS_CHECKPOINT, Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.replica import identity as replica_identity
 from bft_crypto.certificates import Role, Subject, der_of_pem
@@ -221,6 +221,12 @@ class Tenant:
     async def flood(self) -> None:
         """Small requests, each with a signature."""
         await self._order((kv.encode_put(b"flood", b""),), times=8)
+
+    async def checkpoints(self) -> None:
+        """Small requests, each of which asks the primary for empty batches up to the next checkpoint."""
+        self._number += 1
+        frame = self._frame(self._session, self._number, (WANTS_CHECKPOINT,), RequestKind.OFFSET)
+        await self._submit(self._number, frame, self._connections)
 
     async def large(self) -> None:
         await self._order((kv.encode_put(b"large%d" % (self._number % 8), LARGE),))

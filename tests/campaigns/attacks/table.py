@@ -57,6 +57,7 @@ ATTACKS: Final = {
     "ranges": Attack(("ranges",)),
     "results": Attack(("results",)),
     "refused": Attack(("refused",)),
+    "checkpoints": Attack(("checkpoints",)),
     "administrator": Attack(("administrator",), administrators=True),
     # work that only the primary sees, ahead of requests that only the backups see
     "ambush": Attack(("ambush",), unaccompanied_s=15),

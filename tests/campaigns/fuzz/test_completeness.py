@@ -18,6 +18,7 @@ from tests.campaigns.fuzz.search import Run
 # No history of a typed service depends on these.
 _OUT_OF_REACH = {
     "Rules.opcodes",  # of the key-value store
+    "Rules.pads_ahead",  # of the protocol
     "CLOCK_ERROR_NS",  # a promise of the protocol, which does not run here
     "Service.due_ns",  # replicas call `due_ns_by_clock` instead
 }

@@ -773,8 +773,8 @@ MUTANTS = (
     Mutant(
         "an idle epoch never ends",
         _EMPTY_BATCHES,
-        "if self._execution.wants_batch(seq):  # no limit",
-        "if False:  # no limit",
+        " or self._execution.wants_batch(seq)",
+        "",
     ),
     Mutant(
         "members: one approval less than the threshold is enough",
@@ -1789,8 +1789,8 @@ MUTANTS = (
     Mutant(
         "a primary transfers leadership to a recovering replica",
         _LEADERSHIP_TRANSFER,
-        "if status.active and not is_recovering and not is_behind:",
-        "if status.active and not is_behind:",
+        "if status.active and not is_recovering and",
+        "if status.active and",
     ),
     Mutant(
         "a primary transfers leadership to a replica that is gone",

@@ -47,7 +47,7 @@ class CheckpointRules(Rules):
     @when(Moment.EFFECT, fx.SendReply)
     def check_no_reply_from_wrong_state(self, effect: fx.SendReply) -> None:
         """A replica that has diverged sends no results."""
-        if self.known.is_repairing and type(effect.reply) is Reply:
+        if self.known.is_repairing and type(effect.reply) is Reply and effect.client != fx.EVERY_CLIENT:
             self.fail("replied to a client from a state that it knows to be wrong")
 
     # --- votes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bft.consensus import effects as fx
 from bft.consensus.events import ClientGone, ClientRequest, DiskMeasured, Start, Throttled, Tick
+from bft.consensus.liveness.empty_batches import LEFT_TO_CLIENT
 from bft.protocol.messages import DiskRoom, ReplicaId, Reply, Request, RequestId, RequestKind, Seq, Status
 from bft.protocol.rejections import Rejection
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
@@ -166,6 +167,9 @@ class ProposalRules(Rules):
         self._executed_at_status: Seq = -1
         self._is_idle = False  # this round has found that nothing was executed for a whole status interval
         self._may_hold_back = False  # a tenant has been throttled, or a disk has been short of space
+        self._asked_until: Seq = 0  # the furthest checkpoint that a client has asked for in an accepted batch
+        self._asked_ns: dict[Seq, int] = {}  # when this replica first proposed a request for each checkpoint
+        self._granted: list[Seq] = []  # those checkpoints, if it then padded for no other reason
 
     @when(Moment.RECEIVED, Request)
     def check_relay_is_accepted(self, sender: ReplicaId, request: Request) -> None:
@@ -209,8 +213,13 @@ class ProposalRules(Rules):
         executor = known.host.executor
         seq = record.header.message.seq
         batch = record.proposal.batch
-        if not known.is_primary or batch.requests or batch.evidence or seq in known.reproposed:
+        checkpoint = seq + -seq % known.parameters.checkpoint_interval
+        if any(request.message.wants_checkpoint for request in batch.requests):
+            self._note_request_for(checkpoint)
+        if not known.is_primary or not batch.is_empty or seq in known.reproposed:
             return
+        if seq > known.executed + known.parameters.pipeline_depth and self._relays and not self._may_hold_back:
+            self.fail(f"padded up to batch {seq} while a relayed request was waiting")
         if self._is_batch_awaited(seq) or known.stopping_since_ns or self._may_hold_back:
             return
         if not known.peers and executor.last_executed >= seq:
@@ -218,8 +227,31 @@ class ProposalRules(Rules):
         work_ns = executor.due_ns_at(batch.time_ns - batch.clock_ns)
         is_work_due = work_ns is not None and max(work_ns, executor.time_ns + 25 * MS) <= batch.clock_ns
         is_journal_due = executor.journal_due_ns is not None and self._clock.may_have_reached(executor.journal_due_ns)
-        if seq != known.executed + 1 or not (is_work_due or is_journal_due):
+        if is_work_due and seq == known.executed + 1:
+            return
+        if is_journal_due and checkpoint - known.parameters.checkpoint_interval <= known.executed:
+            return
+        if seq > self._asked_until - LEFT_TO_CLIENT:
             self.fail(f"proposed the empty batch {seq} without a reason")
+        if self._asked_until in self._asked_ns and self._asked_until not in self._granted:
+            self._check_ration(self._asked_until)
+
+    def _note_request_for(self, checkpoint: Seq) -> None:
+        if self.known.is_primary and checkpoint > self._asked_until:  # a backup does not apply the ration
+            self._asked_ns[checkpoint] = self.known.now_ns
+        elif not self.known.is_primary:
+            self._asked_ns.pop(checkpoint, None)
+        self._asked_until = max(self._asked_until, checkpoint)
+
+    def _check_ration(self, checkpoint: Seq) -> None:
+        """Clients get no more padding than they have saved and earned."""
+        known = self.known
+        thresholds = known.parameters.thresholds
+        self._granted.append(checkpoint)
+        for spent, first in enumerate(reversed(self._granted), 1):
+            earned = (known.now_ns - self._asked_ns.get(first, 0)) // thresholds.padding_interval_ns
+            if spent > thresholds.padding_grants_max + earned:
+                self.fail(f"padded up to checkpoint {checkpoint} for a client, although the ration was used up")
 
     def _is_batch_awaited(self, seq: Seq) -> bool:
         """Return whether the end of the epoch or an amnesiac needs a batch at `seq`."""

@@ -16,6 +16,7 @@ from bft.protocol.messages import (
     PrePrepare,
     Proposal,
     ReplicaId,
+    Reply,
     Seq,
     Status,
     View,
@@ -53,6 +54,7 @@ class VoteRules(Rules):
         self._recorded = known.host.disk.appended  # the WAL's length once all records so far are written
         self._recorded_at_ticks = deque([0, 0], maxlen=3)
         self._late: set[tuple[View, Seq]] = set()
+        self._abstains_until: Seq = 0  # it had executed a further pipeline when this process entered the view
 
     @when(Moment.RECEIVED, Prepare, Commit)
     def _note_vote(self, sender: ReplicaId, vote: Prepare | Commit) -> None:
@@ -123,8 +125,22 @@ class VoteRules(Rules):
             self.fail(f"sent a PREPARE at seq {seq} as the primary, or for a batch that it has not accepted")
         if seq in known.voted or seq in known.in_doubt:
             self.fail(f"sent a PREPARE at seq {seq}, where it has voted or may have voted before")
+        if seq <= self._abstains_until:
+            self.fail(f"voted again for batch {seq}, which it had executed long before the view began")
         if (known.view, seq) not in self._justified:
             self.fail(f"voted for batch {seq} before f + 1 others, although {objection}")
+
+    @when(Moment.EFFECT, fx.EnteredView)
+    def check_view_is_announced(self, record: fx.EnteredView) -> None:
+        """A replica that may sign tells all of its clients the new view."""
+        known = self.known
+        self._abstains_until = known.executed - known.parameters.pipeline_depth
+        replies = [
+            each.reply for each in known.effects if type(each) is fx.SendReply and each.client == fx.EVERY_CLIENT
+        ]
+        views = [reply.result.message.view for reply in replies if type(reply) is Reply]
+        if record.new_view.message.view not in views and not known.is_recovering:
+            self.fail(f"did not tell its clients that view {record.new_view.message.view} has begun")
 
     @when(Moment.EFFECT, fx.Accepted)
     def check_proposal(self, record: fx.Accepted) -> None:
@@ -153,9 +169,23 @@ class VoteRules(Rules):
         known = self.known
         if not known.has_state or known.host.is_unapproved:
             return "it does not have the state"
-        if seq > known.executed + known.parameters.pipeline_depth:
+        if seq > known.executed + known.parameters.pipeline_depth and not self._is_padding(seq, batch):
             return "the batch is beyond the pipeline"
         return self._clock.objection(seq, batch.clock_ns)
+
+    def _is_padding(self, seq: Seq, batch: Batch) -> bool:
+        """Return whether a batch and all those in flight before it have no work to do."""
+        known = self.known
+        executor = known.host.executor
+        if not batch.is_empty or seq > known.executed + known.parameters.thresholds.padding_depth:
+            return False
+        earlier = map(known.accepted.get, range(known.executed + 1, seq))
+        if not all(each is not None and each.batch.is_empty for each in earlier):
+            return False
+        if executor.last_executed != known.executed:  # the state has moved on in this step
+            return True
+        due_ns = executor.due_ns_at(batch.time_ns - batch.clock_ns)
+        return executor.pads_ahead and (due_ns is None or due_ns > batch.clock_ns)
 
     @when(Moment.RECEIVED, Proposal)
     def check_timely_proposal_is_accepted(self, sender: ReplicaId, proposal: Proposal) -> None:
@@ -294,7 +324,10 @@ class VoteRules(Rules):
         if seq in known.in_doubt or seq in self._committed:
             return False
         if seq in known.reproposed:
-            return True
+            return seq > self._abstains_until
+        is_ahead = seq > known.executed + known.parameters.pipeline_depth
+        if is_ahead and known.host.executor.due_ns_at(0) is not None:  # it may regard that work as due
+            return False
         if not (known.has_state and known.may_execute):
             return prepares > known.f
         is_safe = not self._objection(seq, batch) and not self._clock.objection(seq, batch.clock_ns + MS)

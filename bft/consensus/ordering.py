@@ -51,6 +51,7 @@ class Ordering:
         self._executed_ns = 0  # when that figure was last updated
         self._withheld: set[Seq] = set()  # fresh proposals that were accepted but have not had our PREPARE yet
         self._abstains_until: Seq = 0  # the batches up to here were executed long before the current view began
+        self._reproposed_until: Seq = 0  # the last batch of the current view's NEW-VIEW
 
     @property
     def is_primary(self) -> bool:
@@ -240,6 +241,11 @@ class Ordering:
             body = NULL_BATCH if digest == NULL_DIGEST else slot.body(digest) or elsewhere.get((seq, digest))
             if body is not None:
                 self._accept_body(slot, body)
+        self._reproposed_until = self.next_seq - 1
+
+    def may_lack_votes(self, *, last_executed: Seq) -> bool:
+        """Return whether a peer may abstain on the next batch, so that its votes would depend on a faulty replica."""
+        return last_executed < self._reproposed_until - self._context.parameters.pipeline_depth
 
     def missing_bodies(self) -> list[Digest]:
         """Return the digests that the current view proposes again but for which the replica has no batch."""
@@ -339,6 +345,7 @@ class Ordering:
             self.next_seq = max(self.next_seq, header.message.seq + 1)
             if header.message.seq in self.log:
                 self.log.slot(header.message.seq).header = header
+        self._reproposed_until = self.next_seq - 1
 
     # --- evidence in batches
 

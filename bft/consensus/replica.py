@@ -1171,7 +1171,7 @@ class Replica:
         self._view_changes.reconsider()
         self._retarget()
         is_stalled = executed == self._executed_at_last_status
-        is_lagging = self._catch_up.check_lag(executed)
+        is_lagging = self._catch_up.check_lag(executed) or self._ordering.may_lack_votes(last_executed=executed)
         if is_stalled:
             self._retransmission.retransmit()
             self._pending.wait_for(() if self._ordering.is_primary else self._early_replies.owed())

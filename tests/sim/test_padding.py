@@ -2,6 +2,7 @@
 
 import pytest
 
+from bft.common.codec import MessageType
 from bft.consensus.liveness.empty_batches import EmptyBatches
 from bft.execution.executor import BatchExecutor
 from bft.execution.governance.versions import Versions
@@ -9,6 +10,7 @@ from bft.kv.encoding import encode_lease_grant
 from bft.protocol.messages import WANTS_CHECKPOINT, RequestKind
 from bft.protocol.parameters import Thresholds
 from bft.sim.clients.sdk import Call
+from bft.sim.machine.network import Hold
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from tests.sim.calm_runs import first_failure
@@ -51,6 +53,18 @@ def test_a_request_waits_only_for_the_padding_that_is_already_in_flight():
     cluster.until(lambda: done)
     assert done[0].result is not None
     assert done[0].result.seq == following
+
+
+def test_lost_padding_is_resent_before_a_request_times_out():
+    cluster = IdleCluster()
+    loss = Hold(frozenset([(0, 1), (0, 2), (0, 3)]), frozenset({MessageType.PROPOSAL}), drops=True)
+    ask(cluster)
+    cluster.until(lambda: cluster.deepest > DEFAULTS.pipeline_depth)
+    cluster.network.hold(loss)
+    proposed = cluster.core(0)._ordering.next_seq
+    cluster.until(lambda: cluster.core(0)._ordering.next_seq > proposed + 20)
+    cluster.network.end_hold(loss)
+    assert cluster.latency_ns() < DEFAULTS.request_timeout_ns // 2
 
 
 def test_a_client_that_keeps_asking_gets_only_its_ration():

@@ -60,6 +60,7 @@ class EmptyBatches:
         self._leadership_transfer = leadership_transfer
         self._is_idle = False  # whether a whole status interval without a batch has passed since the last request
         self._asked_until: Seq = 0  # the end of the padding that a client has asked for
+        self._granted_until: Seq = 0  # and of the padding that this replica has granted as the primary
         self._repaid_ns = 0  # monotonic: when the clients will have earned all of their grants back
 
     # --- the two lists
@@ -71,7 +72,8 @@ class EmptyBatches:
 
     def _primary_pads(self, seq: Seq) -> bool:
         return (
-            self._is_awaited(seq)
+            seq <= self._granted_until
+            or self._is_awaited(seq)
             or self._leadership_transfer.wants_batch(seq)
             or self._helps_disk(seq)
             or (self._is_idle and self._execution.completes_journal(seq, self._clock.read_ns()))
@@ -80,7 +82,8 @@ class EmptyBatches:
     def backup_expects(self, seq: Seq, batch: Batch) -> bool:
         """Return whether a backup knows of a reason for the empty batch that the primary has proposed at ``seq``."""
         return (
-            self._is_awaited(seq)
+            seq <= self._asked_until
+            or self._is_awaited(seq)
             or self._execution.frees_space(seq)
             or self._execution.completes_journal(seq, batch.clock_ns)
             or seq <= self._amnesia.until
@@ -88,8 +91,8 @@ class EmptyBatches:
         )
 
     def _is_awaited(self, seq: Seq) -> bool:
-        """Return whether a client, an amnesiac or the end of the epoch needs a batch at ``seq``."""
-        return seq <= self._asked_until or self._amnesiac_helper.wants_batch(seq) or self._execution.wants_batch(seq)
+        """Return whether an amnesiac or the end of the epoch needs a batch at ``seq``."""
+        return self._amnesiac_helper.wants_batch(seq) or self._execution.wants_batch(seq)
 
     def _helps_disk(self, seq: Seq) -> bool:
         """Return whether an empty batch at ``seq`` helps a disk that is short of space.
@@ -128,9 +131,12 @@ class EmptyBatches:
         because a faulty primary could just as well repeat the request in every batch.
         """
         asking = [each.message for each in batch.requests if each.message.wants_checkpoint]
+        if not asking:
+            return
         until = seq + -seq % self._context.parameters.checkpoint_interval - LEFT_TO_CLIENT
-        if asking and until > max(seq, self._asked_until) and (not self._ordering.is_primary or self._grant(asking)):
-            self._asked_until = until
+        self._asked_until = max(self._asked_until, until)
+        if self._ordering.is_primary and until > max(seq, self._granted_until) and self._grant(asking):
+            self._granted_until = until
 
     def _grant(self, asking: list[Request]) -> bool:
         """Spend a grant on the requests, and return whether that was possible."""

@@ -316,12 +316,16 @@ class Retransmission:
         """Resend our messages for the oldest unfinished slots, and ask for missing bodies, after progress has stalled.
 
         Batches can be large, so they are sent only to peers that have not voted.  A peer that has voted already has the
-        batch.
+        batch.  All padding is resent at once, because a request may be waiting behind it.
         """
         peers = [peer for peer in range(self._context.quorums.n) if peer != self._context.id]
         room_bytes = step_bytes_max(self._context.parameters)
-        for index, slot in enumerate(self.unfinished()[: self._thresholds.resent_slots]):
-            if index < self._thresholds.resent_proposals and self._ordering.is_primary and room_bytes >= 0:
+        for index, slot in enumerate(self.unfinished()):
+            is_padding = index < self._thresholds.padding_depth and slot.batch is not None and slot.batch.is_empty
+            if index >= self._thresholds.resent_slots and not is_padding:
+                break
+            is_proposal_due = is_padding or index < self._thresholds.resent_proposals
+            if is_proposal_due and self._ordering.is_primary and room_bytes >= 0:
                 room_bytes -= self._propose_again(slot, [peer for peer in peers if not slot.has_vote_of(peer)])
             for vote in self._ordering.own_votes(slot):
                 self._context.broadcast(vote)

@@ -95,6 +95,7 @@ class RollingRestart:
             wait_s = max(wait_s, self._timeout_s)
         deadline = time.monotonic() + wait_s
         announced = None
+        has_asked = False
         while True:
             observations = observe(self._cluster, needs_root=True)
             verdict = judge(observations, self._cluster.config.parameters)
@@ -102,9 +103,13 @@ class RollingRestart:
             why = _trouble(verdict)
             if candidates:
                 replica = _first_of(candidates, verdict)
+                if not has_asked and self._wants_checkpoint(observations[replica], verdict):
+                    has_asked = True
+                    self._ask_for_checkpoint()
+                    deadline = time.monotonic() + max(wait_s, _CHECKPOINT_WAIT_S)
+                    continue  # the verdict is out of date
                 if replica != announced:
                     announced = replica
-                    self._shorten_replay(observations[replica], verdict)
                     action = "is the primary, transfers leadership and stops" if replica == verdict.primary else "stops"
                     self._report(f"replica {replica} {action}")
                 began = time.monotonic()
@@ -121,17 +126,19 @@ class RollingRestart:
                 raise NotReady(text, log_tail=())
             time.sleep(_POLL_S)
 
-    def _shorten_replay(self, observation: Observation, verdict: Verdict) -> None:
-        """Ask for a checkpoint, so that the replica has nothing to replay.  The restart goes ahead even if that fails.
+    def _wants_checkpoint(self, observation: Observation, verdict: Verdict) -> bool:
+        """Return whether a checkpoint would spare the replica a replay.
 
         A replica of a custom service keeps its replay, which reveals a library that has changed the results.
         """
         config = self._cluster.config
         unsaved = observation.status.last_executed - observation.status.stable_checkpoint.seq
-        if config.service == KEY_VALUE and verdict.progress and unsaved > config.parameters.pipeline_depth:
-            with suppress(BftError, TimeoutError):
-                reaching = reach_checkpoint(self._cluster.directory, administrator_of(self._cluster).directory)
-                asyncio.run(asyncio.wait_for(reaching, _CHECKPOINT_WAIT_S))
+        return config.service == KEY_VALUE and verdict.progress and unsaved > config.parameters.pipeline_depth
+
+    def _ask_for_checkpoint(self) -> None:
+        with suppress(BftError, TimeoutError):  # the restart only takes longer then
+            reaching = reach_checkpoint(self._cluster.directory, administrator_of(self._cluster).directory)
+            asyncio.run(asyncio.wait_for(reaching, _CHECKPOINT_WAIT_S))
 
     def _is_useless(self, observation: Observation) -> bool:
         """Check whether a replica executes nothing until it is restarted, so that stopping it cannot do any harm."""

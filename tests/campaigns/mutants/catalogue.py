@@ -771,6 +771,12 @@ MUTANTS = (
         "self._at[earlier], record = before[earlier]",
     ),
     Mutant(
+        "abstentions: a replica that gets single votes does not fetch",
+        "bft/consensus/replica.py",
+        " or self._ordering.may_lack_votes(last_executed=executed)",
+        "",
+    ),
+    Mutant(
         "an idle epoch never ends",
         _EMPTY_BATCHES,
         " or self._execution.wants_batch(seq)",

@@ -263,11 +263,12 @@ class TransferRules(Rules):
 
     @when(Moment.SENT, Status)
     def check_lagging_replica_asks(self, _: ReplicaId | None, __: Status) -> None:
-        """A replica asks for batches or a state if it is stalled behind its peers, or stays behind f + 1 of them."""
+        """A replica asks for batches or a state if it is stalled, stays behind f + 1 peers, or may meet abstentions."""
         known = self.known
         if not known.is_tick:
             return
         is_lagging = known.executed == self._executed_at_status or known.executed < self._vouched_at_status
+        is_lagging |= known.executed + known.parameters.pipeline_depth < max(known.reproposed, default=0)
         self._executed_at_status = known.executed
         self._vouched_at_status = known.executed_by_correct_peer
         wait_max_ns = known.parameters.thresholds.transfer_lease_ns // 3

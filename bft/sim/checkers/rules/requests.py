@@ -167,7 +167,6 @@ class ProposalRules(Rules):
         self._executed_at_status: Seq = -1
         self._is_idle = False  # this round has found that nothing was executed for a whole status interval
         self._may_hold_back = False  # a tenant has been throttled, or a disk has been short of space
-        self._asked_until: Seq = 0  # the furthest checkpoint that a client has asked for in an accepted batch
         self._asked_ns: dict[Seq, int] = {}  # when this replica first proposed a request for each checkpoint
         self._granted: list[Seq] = []  # those checkpoints, if it then padded for no other reason
 
@@ -214,8 +213,8 @@ class ProposalRules(Rules):
         seq = record.header.message.seq
         batch = record.proposal.batch
         checkpoint = seq + -seq % known.parameters.checkpoint_interval
-        if any(request.message.wants_checkpoint for request in batch.requests):
-            self._note_request_for(checkpoint)
+        if known.is_primary and any(request.message.wants_checkpoint for request in batch.requests):
+            self._asked_ns.setdefault(checkpoint, known.now_ns)
         if not known.is_primary or not batch.is_empty or seq in known.reproposed:
             return
         if seq > known.executed + known.parameters.pipeline_depth and self._relays and not self._may_hold_back:
@@ -231,17 +230,11 @@ class ProposalRules(Rules):
             return
         if is_journal_due and checkpoint - known.parameters.checkpoint_interval <= known.executed:
             return
-        if seq > self._asked_until - LEFT_TO_CLIENT:
+        asked = max(self._asked_ns, default=0)
+        if seq > asked - LEFT_TO_CLIENT:
             self.fail(f"proposed the empty batch {seq} without a reason")
-        if self._asked_until in self._asked_ns and self._asked_until not in self._granted:
-            self._check_ration(self._asked_until)
-
-    def _note_request_for(self, checkpoint: Seq) -> None:
-        if self.known.is_primary and checkpoint > self._asked_until:  # a backup does not apply the ration
-            self._asked_ns[checkpoint] = self.known.now_ns
-        elif not self.known.is_primary:
-            self._asked_ns.pop(checkpoint, None)
-        self._asked_until = max(self._asked_until, checkpoint)
+        if asked not in self._granted:
+            self._check_ration(asked)
 
     def _check_ration(self, checkpoint: Seq) -> None:
         """Clients get no more padding than they have saved and earned."""
@@ -249,7 +242,7 @@ class ProposalRules(Rules):
         thresholds = known.parameters.thresholds
         self._granted.append(checkpoint)
         for spent, first in enumerate(reversed(self._granted), 1):
-            earned = (known.now_ns - self._asked_ns.get(first, 0)) // thresholds.padding_interval_ns
+            earned = (known.now_ns - self._asked_ns[first]) // thresholds.padding_interval_ns
             if spent > thresholds.padding_grants_max + earned:
                 self.fail(f"padded up to checkpoint {checkpoint} for a client, although the ration was used up")
 

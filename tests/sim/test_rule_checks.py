@@ -236,6 +236,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_journal_checkpoint": (returns(JournalSignatures, "on_signature"), QUICK),
     "check_empty_batch": (returns(EmptyBatches, "primary_needs_one", value=True), {}),
     "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),
+    "check_view_is_announced": (alters("note", fx.SendReply), {"planned_stops": 4}),
     "check_old_states": (returns(StateServer, "release"), QUICK),
     "check_tables": (returns(SlowPrimaryDetector, "forget_until"), {**BUSY, **QUICK}),
     "check_kept_proposal_is_accepted": (returns(Replica, "_release_early"), {**BUSY, **QUICK, "reorder": 0.3}),

@@ -43,7 +43,7 @@ from bft.protocol.messages import (
     Status,
     ViewChange,
 )
-from bft.protocol.parameters import MS, Parameters
+from bft.protocol.parameters import MS, Parameters, Thresholds
 from bft.protocol.quorum import Quorums
 from bft.sim.signatures.symbolic import (
     ClientSigner,
@@ -132,6 +132,7 @@ class Stage:
             request_timeout_ns=1000 * MS,
             view_change_timeout_ns=1000 * MS,
             straggler_wait_ns=a.number("straggler-wait-ms", 30_000) * MS,
+            thresholds=Thresholds(padding_depth=1),  # the scripts order one empty batch at a time
         )
         self._quorums = Quorums.of(self._parameters.n)
         self._registry = Registry(self._parameters.n)

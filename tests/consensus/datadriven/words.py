@@ -75,6 +75,8 @@ class Words:
             case effects.SendReply(client, EarlyReply(view, outcome)):
                 name = self.client_name(client)
                 return f"early-reply client={name} number={outcome.number} seq={outcome.seq} view={view}"
+            case effects.SendReply(effects.EVERY_CLIENT, Reply() as reply):
+                return f"announce view={reply.result.message.view}"
             case effects.SendReply(client, Reply() | Refusal() as reply):
                 return f"reply {self.reply(reply, client)}"
             case effects.Rejected():

@@ -110,8 +110,10 @@ def test_a_delayed_claim_from_a_finished_recovery_costs_no_grant(primary: Replic
 def test_an_idle_primary_orders_empty_batches_exactly_up_to_the_rejoin_checkpoint() -> None:
     stage = Stage(n=4, me=0)
     new = stage.receive(3, QueryStable(0, 2 * L, 3))
+    proposals = []
     for seq in range(1, 2 * L + 1):
-        (proposed,) = [proposal.batch for proposal in sent(new, Proposal)]
+        proposals += sent(new, Proposal)
+        proposed = proposals[seq - 1].batch
         assert proposed.requests == ()
         new = []
         for peer in (1, 2, 3):
@@ -121,7 +123,7 @@ def test_an_idle_primary_orders_empty_batches_exactly_up_to_the_rejoin_checkpoin
         for own in sent(new, Checkpoint):
             for peer in (1, 2, 3):
                 new += stage.receive(peer, stage.checkpoint(peer, seq=own.seq, root=own.root))
-    assert stage.replica.last_executed == 2 * L
+    assert stage.replica.last_executed == len(proposals) == 2 * L
     assert sent(stage.wait(SECOND), Proposal) == []
 
 

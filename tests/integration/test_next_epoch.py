@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from bft.client import connect
-from bft.common.config import ReplicaConfig, load_cluster
+from bft.common.config import load_cluster
 from bft.common.config.cards import Card, CardReplica
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs, make_epoch_proof
@@ -90,7 +90,8 @@ async def test_the_lost_disk_marker_survives_an_epoch_change_only_during_recover
     config = replica_config(tmp_path, 0)
     (config.data / LOST).touch()
 
-    async def end(_config: ReplicaConfig, stop: asyncio.Event, *_: object, **__: object) -> None:
+    async def end(node: Node, _admin_port: object, stop: asyncio.Event) -> None:
+        await node.close()
         stop.set()
         raise NextEpoch(epochs, None, amnesiac=amnesiac)
 

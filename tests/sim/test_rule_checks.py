@@ -137,7 +137,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_nothing_is_ignored": (returns(ReplicaContext, "reject"), liar("certify")),
     "check_acceptance": (returns(Replica, "_is_current", value=True), liar("propose", 0, stalls=1)),
     "check_prepare": (returns(Replica, "_may_vote", value=True), liar("propose", 0, pipeline_depth=1)),
-    "check_proposal": (returns(Ordering, "has_capacity", value=True), {**BUSY, "pipeline_depth": 1}),
+    "check_proposal": (returns(Replica, "_is_in_pipeline", value=True), {**BUSY, "pipeline_depth": 1}),
     "check_timely_proposal_is_accepted": ((AgreedClock, "accepts", lambda self, _: self._offset_ns is None), {}),
     "check_late_record": (returns(LateVotes, "is_late", value=True), {}),
     "check_doubt_is_on_disk": ((Outgoing, "_hold", send_at_once), {**BUSY, "sync_ns": 10**9}),

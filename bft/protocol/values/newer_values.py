@@ -124,9 +124,15 @@ def _remembering(declared: type, fields: dict[str, Any], received: dict[str, Any
 
 
 def _fields_of(record: Any, declared: Any) -> dict[str, Any]:
+    """Return the fields in canonical order, in which the required ones of a `kw_only` dataclass come first."""
     if issubclass(declared, Struct):
         return {name: getattr(record, name) for name in declared.__struct_fields__}
-    return {field.name: getattr(record, field.name) for field in dataclasses.fields(declared)}
+    fields = sorted(dataclasses.fields(declared), key=_has_default)
+    return {field.name: getattr(record, field.name) for field in fields}
+
+
+def _has_default(field: dataclasses.Field[Any]) -> bool:
+    return field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
 
 
 @cache

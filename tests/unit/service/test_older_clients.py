@@ -92,3 +92,14 @@ def test_a_newer_client_encodes_the_scalars_in_a_retired_member_as_the_older_one
     old = release(f"{kept} | list[timedelta]")
     new = release(f"{kept} | Annotated[list[timedelta], retired(2)]", version=2)
     assert new.Shop.put.encode([new.timedelta(1)]) == old.Shop.put.encode([old.timedelta(1)])
+
+
+def test_an_older_client_sends_required_fields_first_beside_a_newer_value():
+    row = "@dataclasses.dataclass(slots=True, kw_only=True)\nclass Row: note: str = ''; status: {}"
+    old = release("Row", types=STATUS.format("") + row.format("Status"))
+    new = release(
+        "Row", version=2, types=STATUS.format("; B = 'b'") + row.format("Annotated[Status, since(2, Status.B)]")
+    )
+    harness = ServiceHarness(new.Shop())
+    harness.service(old.Shop).put(old.Row(note="n", status=Unknown("b")))
+    assert harness.service(new.Shop).get() == [new.Row(note="n", status=new.Status.B)]

@@ -75,7 +75,8 @@ class TricklesVotes(WithholdsProofs):
             self.wake_ns = context.now_ns + DEFAULTS.status_interval_ns // 2
             if header := self._headers.get(self.lagging_at() + 1):
                 commit = Commit(header.message.view, header.message.seq, header.message.digest, context.id)
-                out += [Broadcast(context.signer.sign(vote)) for vote in (Prepare(header, context.id), commit)]
+                out.append(Broadcast(context.signer.sign(Prepare(header, context.id))))
+                out.append(Broadcast(context.signer.sign(commit)))
         return out
 
 

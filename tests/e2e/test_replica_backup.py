@@ -67,7 +67,7 @@ def _crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
         wait_until(lambda: all(row["stable_checkpoint"] == 8 for row in cluster.status()["replicas"]))
         wait_until(lambda: len({row["last_executed"] for row in cluster.status()["replicas"]}) == 1)
         wait_until(lambda: all(verified(cluster, file)["checkpoint"] == 8 for file in back_up(cluster, 1, 2)))
-        for replica in range(4):
+        for replica in (3, 2, 1, 0):  # the primary last, because the others would replace it within milliseconds
             kill(cluster, replica)
     finally:
         stop(cluster)
@@ -76,14 +76,16 @@ def _crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def crashed(_crashed: Path, tmp_path: Path) -> ProcessCluster:
-    """All replicas were killed, some batches after a checkpoint."""
+    """All replicas were killed in view 0, some batches after a checkpoint."""
     return ProcessCluster(Path(shutil.copytree(_crashed, tmp_path / "c")))
 
 
 def test_the_last_write_is_restored_from_batches_that_were_only_prepared(crashed: ProcessCluster, monkeypatch) -> None:
-    monkeypatch.setattr(data_copy, "_WANTED", data_copy._WANTED - {RecordType.COMMITTED})
+    # A slow replica may have fetched a batch with its COMMITs.  Each batch was prepared by at least one of the two.
+    monkeypatch.setattr(data_copy, "_WANTED", data_copy._WANTED - {RecordType.COMMITTED, RecordType.FETCHED})
     files = back_up(crashed, 1, 2)
-    assert verified(crashed, *files)["prepared"] > 0
+    found = verified(crashed, *files)
+    assert found["prepared"] == found["seq"] - found["checkpoint"] > 0
     with restored(crashed, files) as new:
         assert new.bft("kv", "get", "last", "--cluster", new.directory) == "11"
 

@@ -76,9 +76,12 @@ class PathLatency:
 
     def on_measured(self, latency: float, now: float) -> None:
         self.seconds = latency
+        self._measured_rate = self._rate
+        self.postpone_measurement(now)
+
+    def postpone_measurement(self, now: float) -> None:
         self.is_in_doubt = False
         self._confirmed_at = now
-        self._measured_rate = self._rate
 
 
 class CongestionWindow:

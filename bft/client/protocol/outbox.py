@@ -117,9 +117,10 @@ class Outbox:
         self.answered_at = now
         self._window.end_probe()
         latency = now - exchange.sent_at
-        if exchange.measures_path:  # an interrupted measurement is not repeated now, or it could hold up all calls
-            path = self._window.path
-            path.on_measured(path.seconds if exchange.was_interrupted else latency, now)
+        if exchange.measures_path and exchange.was_interrupted:  # repeating it now could hold up all calls
+            self._window.path.postpone_measurement(now)
+        elif exchange.measures_path:
+            self._window.path.on_measured(latency, now)
         if not self._reflects_load(exchange, latency):
             return
         self._ordinary.queue.on_answer(exchange.calls, now, latency=latency, latency_before=exchange.latency_before)

@@ -50,8 +50,8 @@ def test_a_path_that_becomes_slow_during_an_overload_is_noticed():
     assert cluster.goodput(3, 20) > 0.6
 
 
-def test_an_interrupted_measurement_of_the_path_does_not_hold_up_the_calls():
-    world = ScriptedClient.registered(bundles_max=1)
+def provoke_measurement(world: ScriptedClient) -> None:
+    """Answer two calls late, while a third one waits."""
     world.submit(b"slow")
     world.pass_time(1)
     world.answer(world.take()[0], replicas=(1, 2))
@@ -59,12 +59,35 @@ def test_an_interrupted_measurement_of_the_path_does_not_hold_up_the_calls():
     world.submit(b"waiting", timeout=30)
     world.pass_time(4.5)
     world.answer(world.take()[0], replicas=(1, 2))
+
+
+def interrupt_measurement(world: ScriptedClient) -> None:
     (probe,) = world.take()
     assert probe.message.operations == URGENT_NO_OP[1]
     world.dispatcher.on_disconnected(0, world.now)
     world.take()
     world.answer(probe, replicas=(1, 2))
+
+
+def test_an_interrupted_measurement_of_the_path_does_not_hold_up_the_calls():
+    world = ScriptedClient.registered(bundles_max=1)
+    provoke_measurement(world)
+    interrupt_measurement(world)
     assert [request.message.operations for request in world.take()] == [(b"waiting",)]
+
+
+def test_an_interrupted_measurement_of_the_path_is_repeated_if_the_delay_lasts():
+    """A lasting slowdown ends the primary's term early, just when the client measures the path."""
+    world = ScriptedClient.registered(bundles_max=1)
+    provoke_measurement(world)
+    interrupt_measurement(world)
+    sent = []
+    for _ in range(5):
+        world.submit(b"waiting", timeout=30)
+        sent.append(world.take()[-1])
+        world.pass_time(4.5)
+        world.answer(sent[-1], replicas=(1, 2))
+    assert URGENT_NO_OP[1] in [request.message.operations for request in sent]
 
 
 def test_a_client_that_was_idle_measures_the_path_before_its_first_call():

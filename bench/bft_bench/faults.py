@@ -10,15 +10,16 @@ from bft.sim.byzantine import parse
 CRASH: Final = "crash"  # the replica is killed abruptly, and restarted when the fault ends
 FREEZE: Final = "freeze"  # the replica gets SIGSTOP, so it closes no connection, and continues when the fault ends
 OUTAGES: Final = (CRASH, FREEZE)  # the faults in which the replica tells no lie
+PRIMARY: Final = -1  # in place of a replica's number: the one that leads when the fault begins
 NONE: Final = "none"  # as a value of --vary: the option is not given
-_FORM: Final = "REPLICA=NAME, REPLICA=NAME@8s or REPLICA=NAME@8s..12s, for example 0=equivocate_split@8s"
+_FORM: Final = "REPLICA=NAME, REPLICA=NAME@8s or REPLICA=NAME@8s..12s, for example primary=equivocate_split@8s"
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
     """A fault in which one replica misbehaves or is down.  Times are in seconds from the start of the measurement."""
 
-    replica: int
+    replica: int  # or `PRIMARY`
     behaviour: str  # one of OUTAGES, or a behaviour of `bft.sim.byzantine`
     at_s: float | None = None  # None: the replica misbehaves from the start of the measurement
     until_s: float | None = None  # None: to the end
@@ -32,7 +33,10 @@ class Fault:
         try:
             if not equals or not behaviour:
                 raise ValueError(text)
-            fault = cls(int(replica), behaviour, _seconds(first) if at else None, _seconds(last) if dots else None)
+            number = PRIMARY if replica == "primary" else int(replica)
+            if replica != "primary" and number < 0:
+                raise ValueError(text)
+            fault = cls(number, behaviour, _seconds(first) if at else None, _seconds(last) if dots else None)
         except ValueError:
             raise ConfigurationError(f'invalid value "{text}" for --behaviour: expected {_FORM}') from None
         if behaviour in OUTAGES:
@@ -50,7 +54,7 @@ class Fault:
         return self.behaviour in OUTAGES
 
     def __str__(self) -> str:
-        text = f"{self.replica}={self.behaviour}"
+        text = f"{'primary' if self.replica == PRIMARY else self.replica}={self.behaviour}"
         if self.at_s is not None:
             text += f"@{self.at_s:g}s"
             if self.until_s is not None:
@@ -69,7 +73,9 @@ def check(faults: Sequence[Fault], *, replicas: int, duration_s: float) -> None:
             f"at most {tolerated} faulty, got {len(faults)}"
         )
     for fault in faults:
-        if not 0 <= fault.replica < replicas:
+        if fault.replica == PRIMARY and len(faults) > 1:
+            raise ConfigurationError(f"--behaviour {fault} must be the only fault; name the replicas by number instead")
+        if fault.replica >= replicas:
             raise ConfigurationError(f"invalid --behaviour {fault}: the replica must be between 0 and {replicas - 1}")
         if not (fault.at_s or 0.0) < (fault.until_s or duration_s) <= duration_s:
             raise ConfigurationError(

@@ -12,7 +12,7 @@ from bft.errors import ConfigurationError
 from bft.protocol.parameters import Parameters
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
-from bft_bench.faults import Fault, check
+from bft_bench.faults import PRIMARY, Fault, check
 
 PBFT: Final = "pbft"  # this project's
 ETCD: Final = "etcd"
@@ -155,7 +155,7 @@ class BenchOptions:
     @property
     def has_faults_for_etcd(self) -> bool:
         """Whether etcd can suffer the faults too: each is an outage of the leader (0) or of a follower (1 or 2)."""
-        return all(fault.is_outage and fault.replica in (0, 1, 2) for fault in self.faults)
+        return all(fault.is_outage and fault.replica in (PRIMARY, 0, 1, 2) for fault in self.faults)
 
     @property
     def is_slowed(self) -> bool:

@@ -5,12 +5,12 @@ import math
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, TypeVar
 
 from bft_bench import machine
-from bft_bench.faults import Fault
+from bft_bench.faults import PRIMARY, Fault
 from bft_bench.figures import speed as figures
 from bft_bench.figures.costs import costs
 from bft_bench.figures.events import Injection, RunEvents
@@ -36,6 +36,7 @@ class Measurement(NamedTuple):
     figures: dict[str, Any]
     calls: Calls
     statuses: Sequence[Status]  # at its end
+    faults: tuple[Fault, ...]  # each with the number of the replica that it hit
 
 
 class Result(NamedTuple):
@@ -84,7 +85,7 @@ async def run_on(
                 own.append(await turn(system, load, options.duration_s))
         step("checking safety")
         for options, system, load, own in loaded:
-            verdict = await checks(options, system, load.prefix, await load.finish())
+            verdict = await checks(replace(options, faults=own[-1].faults), system, load.prefix, await load.finish())
             logs = await system.logs()
             results.append([_result(options, system, measurement, verdict, began, logs) for measurement in own])
     return results
@@ -135,6 +136,8 @@ async def _measure(options: BenchOptions, system: System, load: LoadGenerator, s
 async def _inject(fault: Fault, system: System, origin_s: float, step: Step) -> Injection:
     """Start and end a fault on schedule."""
     await _sleep_until(origin_s + (fault.at_s or 0.0))
+    if fault.replica == PRIMARY:
+        fault = replace(fault, replica=await system.primary())
     step(f"replica {fault.replica}: {fault.behaviour}")
     begin_s = round(time.monotonic() - origin_s, 3)
     await system.begin(fault)
@@ -162,11 +165,12 @@ def _measurement(
 ) -> Measurement:
     before, after = statuses
     origins = [begin_s + system.wall_clock_lead_s(replica, status) for replica, status in enumerate(after)]
-    events = RunEvents(after, origins, [injection.fault for injection in injections])
+    faults = tuple(injection.fault for injection in injections)
+    events = RunEvents(after, origins, faults)
     found = figures.of_calls(calls, seconds, [events.of_fault(injection) for injection in injections])
     found["view_changes"] = [asdict(change) for change in events.changes_until(seconds)]
     found["silent_replicas"] = [number for number, status in enumerate(after) if not (status and status.get("usage"))]
-    return Measurement(found | costs(used, before, after, found["operations"]), calls, after)
+    return Measurement(found | costs(used, before, after, found["operations"]), calls, after, faults)
 
 
 def _result(

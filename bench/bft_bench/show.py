@@ -92,7 +92,7 @@ def notes(document: Mapping[str, Any]) -> dict[str, str]:
             "their latencies include that wait"
         )
     if figures["view_changes"] and not figures["faults"]:
-        found["view"] = "the view changed without an injected fault, for example because the load was too high"
+        found["view"] = "the view changed without an injected fault, because a term ended or the load was too high"
     if figures["silent_replicas"] and document["options"]["cluster"]:
         found["status"] = (
             f"replica {', '.join(map(str, figures['silent_replicas']))} did not report its view changes and CPU time, "

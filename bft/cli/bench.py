@@ -153,7 +153,8 @@ _OPTIONS: Final = (
         multiple=True,
         metavar="N=NAME[@Ts[..Ts]]",
         help="Make replica N misbehave, starting T seconds into the measurement and lasting until its end or until the "
-        "second T. NAME is crash, freeze, or one of the Byzantine behaviours that the manual lists.",
+        "second T. N can also be `primary`, for the replica that leads at that moment. NAME is crash, freeze, or one "
+        "of the Byzantine behaviours that the manual lists.",
     ),
     click.option(
         "--network",

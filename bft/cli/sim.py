@@ -85,7 +85,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
 
     Every safety property is checked after every event, and the clients' history must be linearizable. Once the faults
     have ended, every request must complete, even though the Byzantine replicas keep misbehaving. In a timely run, every
-    request must complete within the bound on delay, and no correct primary may be deposed.
+    request must complete within the bound on delay, and no correct primary may time out.
 
     If a property is violated, the command prints how to reproduce the violation and exits with 1.
     """

@@ -283,9 +283,10 @@ class ViewChangeCause(StrEnum):
     NEW_VIEW_TIMEOUT = "no new-view in time"
     EQUIVOCATION = "the primary is a proven equivocator"
     UNREACHABLE_PRIMARY = "the primary's connection closed, and its port refuses a new one"
+    TERM_OVER = "the primary's term is over"
     SLOW_PRIMARY = "the primary is slow"
+    ABSENT_PRIMARY = "the next primary has not joined the view change"
     CLOCK_HELD_BACK = "the primary holds the agreed clock back"
-    INVALID_PROPOSAL = "a batch has committed whose time or content this replica had refused"
     OTHERS_COMPLAINED = "other replicas complained about the primary"
     LEADERSHIP_TRANSFER = "this replica was primary and is about to stop"
     PRIMARY_LEFT = "the primary left the view"
@@ -299,6 +300,11 @@ class ViewChangeCause(StrEnum):
     def label(self) -> str:
         """The cause's name in the status and the metrics."""
         return self.name.lower()
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether the replica has seen something go wrong itself.  It cannot tell why its peers end a view."""
+        return self not in (ViewChangeCause.TERM_OVER, ViewChangeCause.OTHERS_COMPLAINED, ViewChangeCause.JOINED)
 
 
 class Complained(Struct, frozen=True, gc=False):

@@ -37,8 +37,6 @@ class Received(Struct, frozen=True, gc=False):
 
     sender: ReplicaId
     message: PeerMessage
-    arrived_ns: int | None = None  # monotonic: when the message was read from the connection, or None for now
-    receiving_ns: int = 0  # the time between the message's first and last byte
 
 
 @final
@@ -68,7 +66,6 @@ class Tick(Struct, frozen=True, gc=False):
     """The time ``Replica.next_deadline_ns`` has been reached.  Early or spurious ticks are harmless."""
 
     backlog_ns: int = 0  # how long messages from f + 1 peers, at least one of them correct, have been waiting unread
-    round_trip_ns: int = 0  # what this replica usually needs for a sync and a round trip to a quorum; 0 if unknown
 
 
 class SnapshotSaved(Struct, frozen=True, gc=False):

@@ -166,8 +166,8 @@ class Ordering:
                 is_any_due = True
         return is_any_due
 
-    def on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> bool:
-        """Handle a backup's PREPARE, and return whether it was counted."""
+    def on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
+        """Handle a backup's PREPARE."""
         prepare = vote.message
         header = prepare.header.message
         slot = self.log.slot(header.seq)
@@ -181,8 +181,6 @@ class Ordering:
             slot.prepares[prepare.replica] = vote
             self._context.note(effects.USEFUL)
             self._advance(slot)
-            return True
-        return False
 
     def on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
         """Handle a replica's COMMIT."""

@@ -43,11 +43,9 @@ from bft.consensus.held_batches import CommittedBatch, HeldBatch, HeldBatches, U
 from bft.consensus.liveness.complaints import Complaints
 from bft.consensus.liveness.empty_batches import EmptyBatches
 from bft.consensus.liveness.leadership_transfer import LeadershipTransfer
-from bft.consensus.liveness.missing_proposals import MissingProposals
 from bft.consensus.liveness.pending_requests import PendingRequests
-from bft.consensus.liveness.refused_proposals import RefusedProposals
-from bft.consensus.liveness.slow_primary import Round, SlowPrimaryDetector, TurnAround
 from bft.consensus.liveness.suspicion import Suspicion
+from bft.consensus.liveness.terms import Terms, TurnAround
 from bft.consensus.memory import step_bytes_max
 from bft.consensus.new_view import starting_checkpoint
 from bft.consensus.ordering import Ordering
@@ -151,9 +149,9 @@ class Replica:
         self._checkpoints = Checkpoints(context)
         self._view_changes = ViewChanges(context, current, self._held)
         self._suspicion = Suspicion(context, current, self._pending)
-        self._slow_primary = SlowPrimaryDetector(context, current, self._pending, self._ordering.log)
-        self._missing = MissingProposals(context, self._ordering)
-        self._refused = RefusedProposals(context)
+        self._terms = Terms(
+            context, current, pending=self._pending, suspicion=self._suspicion, view_changes=self._view_changes
+        )
         self._complaints = Complaints(context, current, self._view_changes, self._reason_to_complain)
         self._unreachable: set[ReplicaId] = set()  # the peers whose processes seem to have ended
         self._equivocation = EquivocationDetector(context)
@@ -211,6 +209,7 @@ class Replica:
             replacement=self._replacement,
         )
         self._voters = Voters(context)
+        self._was_planned = False  # whether the last primary had served its term when its view ended
         self._deadlines = Deadlines()
         self._is_settled = True  # whether everything that has become possible has been done
         # When a gap closes, a whole window of batches becomes executable.  Without a limit, the effects of one step
@@ -266,8 +265,8 @@ class Replica:
             has_effect = len(out) > 1 or (out and out[0] is not effects.USEFUL)
             while has_effect and self._execute_next():  # without an effect, nothing committed
                 pass
-            # A vote without an effect can only prove a replica faulty, release a withheld vote, or reveal a proposal.
-            may_matter = self._context.guilty.replicas or self._ordering.withholds_votes or self._missing
+            # A vote without an effect can only prove a replica faulty, or release a withheld vote.
+            may_matter = self._context.guilty.replicas or self._ordering.withholds_votes
             if has_effect or not _is_vote(event) or may_matter:
                 self._is_settled = False
         return out
@@ -279,10 +278,6 @@ class Replica:
         out = self._begin(now)
         self._settle()
         return out
-
-    def note_round(self, times: Round) -> None:
-        """Note when the process was busy, which is not held against the primary.  Call this before ``settle``."""
-        self._slow_primary.rounds.append(times)
 
     def note_execution(self, took_ns: int) -> None:
         """Note how long the latest step took, if it executed a batch."""
@@ -305,8 +300,6 @@ class Replica:
         if type(event) is Received:
             self._clock.on_event(event.sender)
             self._on_message(event.sender, event.message)
-            if type(event.message) is Proposal and event.sender == self.primary:
-                self._slow_primary.on_proposal(event.message.header.message.seq, event)
             return
         self._clock.on_event(None)
         if type(event) is ClientRequest:
@@ -321,8 +314,7 @@ class Replica:
                 self._pending.deferred.drop_client(tenant, client)
             case Throttled(tenants):
                 self._pending.on_throttled(tenants)
-            case Tick(backlog_ns, round_trip_ns):
-                self._slow_primary.round_trip_ns = round_trip_ns
+            case Tick(backlog_ns):
                 self._on_tick(backlog_ns)
             case SnapshotSaved(seq):
                 self._on_saved(seq)
@@ -351,12 +343,11 @@ class Replica:
         self._change_view()
         while self._execute_next() or self._propose_next() or self._ordering.release_votes(self._may_vote):
             pass
-        self._slow_primary.judge(self._complaints.is_primary_disputed)
         self._follow_timeouts()
         if not self._replacement.under_way:
             self._early_replies.send()
         # The last batch that these were waiting for may have just been executed.
-        if self._leadership_transfer.is_due or self._requested_view_change is not None or self._slow_primary.is_slow:
+        if self._leadership_transfer.is_due or self._requested_view_change or self._terms.reason_to_complain:
             self._change_view()
         self._arm_timers()
         self._is_settled = True
@@ -474,7 +465,6 @@ class Replica:
         verdict = self._judge_proposal(header, proposal.batch)
         if isinstance(verdict, Rejection):
             self._context.reject(sender, proposal, verdict)
-            self._refused.on_rejected(header.seq, verdict)
         elif verdict is _Verdict.WAIT_FOR_CLOCK:
             self._wait_for_clock(sender, proposal)
         elif verdict is _Verdict.WAIT_FOR_STATE:
@@ -556,8 +546,8 @@ class Replica:
         return self._replacement.under_way or self.last_executed < self.stable.seq or not self._executor.may_execute
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
-        if self._is_current_vote(sender, vote) and self._ordering.on_prepare(sender, vote):
-            self._missing.on_prepare(vote.message.seq)
+        if self._is_current_vote(sender, vote):
+            self._ordering.on_prepare(sender, vote)
 
     def _on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
         if self._is_current_vote(sender, vote):
@@ -627,9 +617,9 @@ class Replica:
         self._pending.answer(executed, seq)
         self._early_replies.on_executed(batch, executed)
         age_ns = self._ordering.age_ns(seq)
-        seen_ns = self._context.now_ns - max(age_ns, self._pending.longest_wait_ns(executed))
-        self._slow_primary.on_executed(seq, executed)
-        self._refused.on_executed(seq)
+        waited_ns = self._pending.longest_wait_ns(executed)
+        seen_ns = self._context.now_ns - max(age_ns, waited_ns)
+        self._terms.on_executed(executed, waited_ns)
         self._pending.on_executed(batch, executed)
         self._ordering.on_executed(batch)
         self._clock.on_executed(batch)
@@ -695,10 +685,8 @@ class Replica:
         """Move the watermarks, even if the replica has not executed that far.  Catch-up fetches the missing batches."""
         if not self._checkpoints.adopt(certificate):
             return
-        if self.last_executed >= self._ordering.log.high:
-            self._slow_primary.restart()  # no primary could propose until now
         self._ordering.advance(certificate.seq)
-        self._slow_primary.forget_until(certificate.seq)
+        self._terms.on_stable()
         self._catch_up.note_stable(certificate)
         self._trim_executed_batches()
         self._state_server.release(certificate.seq)
@@ -726,18 +714,14 @@ class Replica:
     # --- the view change (OSDI'99 §4.4)
 
     def _reason_to_complain(self) -> ViewChangeCause | None:
-        """Return the fault that this replica currently observes in the primary, if any (see `Complaints`)."""
+        """Return this replica's own reason to end the view now, if it has one (see `Complaints`)."""
         if self.primary in self._unreachable:
             return ViewChangeCause.UNREACHABLE_PRIMARY
         if self._amnesiac_helper.is_help_missing:
             return ViewChangeCause.LOST_DISK
-        if self._clock.is_held_back:
+        if self.active and self._clock.is_held_back:
             return ViewChangeCause.CLOCK_HELD_BACK
-        if self._refused.has_one_committed:
-            return ViewChangeCause.INVALID_PROPOSAL
-        if self._slow_primary.is_slow:
-            return ViewChangeCause.SLOW_PRIMARY
-        return None
+        return self._terms.reason_to_complain
 
     def _leave_view_if_due(self) -> None:
         """Leave the view if there is a reason to.  All reasons are listed here, and the first that applies is used."""
@@ -777,16 +761,17 @@ class Replica:
                 return
             self._amnesia.resume_signing()
         self._amnesia.leave_view()
-        self._suspicion.leave_view()
-        self._stop_watching_primary()
+        self._suspicion.leave_view(is_agreed=self._complaints.cause is not None)
+        self._end_term(cause)
         self._view_changes.leave(view, cause, self.stable, self._ordering.prepared_certificates())
         self._ordering.leave_view()
         self._vote_for_checkpoints()  # an amnesiac may have just resumed signing
 
-    def _stop_watching_primary(self) -> None:
-        self._slow_primary.leave_view()
-        self._missing.leave_view()
-        self._refused.leave_view()
+    def _end_term(self, cause: ViewChangeCause) -> None:
+        if self.active:
+            self._was_planned = self._terms.has_served and not cause.is_failure
+            self._voters.leave_view(self.view, is_planned=self._was_planned)
+        self._terms.end()
 
     def _change_view(self) -> None:
         """Leave the view if there is a reason to and, as the next primary, begin the new view once that is possible."""
@@ -802,6 +787,7 @@ class Replica:
             return
         if self._view_changes.has_quorum:
             self._suspicion.expect_new_view()
+            self._terms.expect_primary()
         asked = self._view_changes.missing
         new_view = self._view_changes.make_new_view(self._has_body)
         if new_view is not None:
@@ -833,8 +819,10 @@ class Replica:
         self._requested_view_change = None  # granted earlier in this round, for a view that is over now
         self._suspicion.enter_view()
         self._clock.enter_view(max([header.message.seq for header in message.pre_prepares], default=0))
-        self._stop_watching_primary()
+        if message.view != self.view:  # the replica has missed the view change
+            self._end_term(ViewChangeCause.JOINED)
         self._view_changes.enter(new_view)
+        self._terms.begin()
         announce_view(self._context, message.view)
         self._equivocation.keep(message)
         self._ordering.leave_view()
@@ -842,7 +830,7 @@ class Replica:
         again = self._committed_batches_of(message)
         if self._ordering.is_primary:
             self._clock.lead(again)
-        self._pending.enter_view()
+        self._pending.enter_view(keeps_upgrade=self._was_planned)
         self._ordering.enter_view(message.pre_prepares, (*bodies, *again), last_executed=self.last_executed)
         self._add_unfinished()
         self._retransmission.fetch_bodies()
@@ -886,15 +874,9 @@ class Replica:
     def _on_bodies(self, sender: ReplicaId, message: Bodies) -> None:
         """Handle fetched batches, and immediately ask for more if any of them completes a re-proposal."""
         wanted = False
-        verified = len(message.verified)
-        for place, batch in enumerate(message.batches):
+        for batch in message.batches:
             if self._ordering.on_body(batch) or self._view_changes.on_body(batch):
                 wanted = True
-            elif place >= verified:  # its requests may be forged
-                self._context.reject(sender, message, Rejection.NOT_WANTED)
-            elif proposal := self._missing.take(sender, batch):
-                self._context.note(effects.USEFUL)  # the sender has answered, whatever the verdict on the proposal
-                self._on_proposal(self.primary, proposal)
             else:
                 self._context.reject(sender, message, Rejection.NOT_WANTED)
         if wanted:
@@ -930,6 +912,8 @@ class Replica:
     def _on_start(self) -> None:
         self._clock.on_state()
         self._suspicion.enter_view()
+        if self.active:
+            self._terms.begin()
         self._add_unfinished()
         for seq, root in self._recovery.passed_in_replay:  # the vote may have been lost with the WAL's torn tail
             self._checkpoints.take(seq, root)
@@ -1082,12 +1066,12 @@ class Replica:
         overdue_ns = 0 if due_ns is None else self._context.now_ns - due_ns
         if overdue_ns > 2 * self._context.parameters.status_interval_ns:
             self._suspicion.on_pause(overdue_ns)
-            self._slow_primary.restart()
+            self._terms.excuse()
 
     def _restart_wait(self) -> None:
         """Restart the timers so that the primary is not blamed for any delay up to now."""
         self._pending.timers.restart()
-        self._slow_primary.restart()
+        self._terms.excuse()
 
     def _schedule_requests(self) -> int | None:
         """Relay the requests that are due on a backup, and return when to check the pending requests again."""
@@ -1100,15 +1084,8 @@ class Replica:
             proposed=lambda: self._ordering.proposed_requests(last_executed=self.last_executed),
         )
 
-    def _fetch_missing_proposals(self) -> int | None:
-        """Ask the other backups for the proposals that are overdue, and return when to check again."""
-        if not self._missing:
-            return None
-        return self._missing.fetch_if_due(last_executed=self.last_executed, transfer_ns=self._slow_primary.transfer_ns)
-
     def _arm_timers(self) -> None:
         schedule_ns = self._schedule_requests()
-        missing_ns = self._fetch_missing_proposals()
         soon_ns = self._context.now_ns + self._context.parameters.status_interval_ns
         if soon_ns < self._status_due_ns and self._is_waiting():
             self._status_due_ns = soon_ns
@@ -1123,7 +1100,7 @@ class Replica:
             execute_ns=self._context.now_ns if self._step_room_bytes < 0 and self._next_committed() else None,
             acks_ns=self._retransmission.due_ns if self._current.active else self._view_changes.acks.due_ns,
             deferred_ns=self._pending.deferred.due_ns,
-            missing_ns=missing_ns,
+            term_ns=self._terms.due_ns(),
         )
 
     def _is_waiting(self) -> bool:
@@ -1142,6 +1119,7 @@ class Replica:
             if self._catch_up.far_behind(self.last_executed, margin=margin):
                 self._restart_wait()
         self._suspicion.on_tick(backlog_ns)
+        self._terms.on_tick(backlog_ns)
         self._leave_view_if_due()
         if self._deadlines.due(TimerKind.TRANSFER, now_ns):
             self._catch_up.on_timeout()
@@ -1215,20 +1193,6 @@ class Replica:
     def waiting_tenants(self) -> Container[Tenant]:
         """A live view of the tenants that have requests waiting to be executed."""
         return self._pending.pool.bytes_of.keys()
-
-    @property
-    def has_relays(self) -> bool:
-        """Whether this replica is the primary and holds a relayed request that is not executed yet."""
-        return self._pending.batcher.has_relays
-
-    @property
-    def proposed_relays(self) -> dict[Digest, Tenant | None]:
-        """The tenant of each small relayed request that this replica has proposed, but not executed yet."""
-        return self._pending.batcher.proposed_relays
-
-    def pending_bytes(self, tenant: Tenant) -> int:
-        """Return the memory used by the tenant's requests that are waiting to be executed."""
-        return self._pending.pool.bytes_of[tenant]
 
     def is_pending(self, request: Request) -> bool:
         """Return whether a client has already sent a request with this id, which is waiting to be executed."""
@@ -1340,13 +1304,13 @@ class Replica:
 
     def rejoin_wait_ns(self, peer: ReplicaId, now_ns: int) -> int:
         """Return how much longer this replica lets a peer wait for help with rejoining, or 0 if it is not waiting."""
-        if peer in self._voters.views(now_ns):
+        if peer in self.views_of_peers(now_ns):
             return 0
         return self._straggler_helper.wait_ns(peer, now_ns) or self._amnesiac_helper.wait_ns(peer, now_ns)
 
     def views_of_peers(self, now_ns: int) -> dict[ReplicaId, View]:
         """Return the view of each peer whose recent STATUS shows that it is voting."""
-        return self._voters.views(now_ns)
+        return self._voters.views(now_ns, current=self.view)
 
     def obstacle(self, now_ns: int, leads: Iterable[ClockLead], *, disk_hangs: bool) -> Obstacle | None:
         """Return why the replica does not vote, or None if it does.  ``leads`` describes the peers' wall clocks."""
@@ -1358,7 +1322,7 @@ class Replica:
             Obstacle.RECOVERING: self._context.recovering,
             Obstacle.UNAPPROVED_RELEASE: not self._executor.may_execute,
             Obstacle.CLOCK: is_clock_wrong(leads, bound_ns=parameters.clock_bound_ns, dispensable=dispensable),
-            Obstacle.VIEW_CHANGE: not self.active,
+            Obstacle.VIEW_CHANGE: not (self.active or self._voters.is_change_routine(now_ns)),
             Obstacle.STATE_TRANSFER: self.repairing or self.transferring or self.last_executed < parameters.begins.seq,
             Obstacle.BEHIND: self.last_executed + parameters.pipeline_depth < self._voters.executed_earlier(now_ns),
         }
@@ -1415,7 +1379,7 @@ class Replica:
             return self._catch_up.expects_batches(sender)
         if answer is StateChunk:
             return self._catch_up.expects_state(sender)
-        return self._missing.expects(sender) or bool(self._ordering.missing_bodies() or self._view_changes.missing)
+        return bool(self._ordering.missing_bodies() or self._view_changes.missing)
 
     @property
     def sizes(self) -> dict[str, int]:
@@ -1435,9 +1399,9 @@ class Replica:
             "result_bytes": self._executor.cached_result_bytes,
         }
 
-    def turn_around(self, now_ns: int) -> TurnAround | None:
+    def turn_around(self) -> TurnAround | None:
         """Return what this backup has measured of the primary's speed in the current view, if anything."""
-        return self._slow_primary.turn_around(now_ns)
+        return self._terms.turn_around()
 
     def waits_ns(self, now_ns: int) -> dict[str, int]:
         """Return how long each tenant's oldest pending request has been waiting, including across view changes."""

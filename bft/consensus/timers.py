@@ -19,7 +19,7 @@ class TimerKind(IntEnum):
     EXECUTE = 7  # committed batches are left over from the last step
     ACKS = 8  # the new primary stops waiting for VIEW-CHANGE-ACKs
     DEFERRED = 9  # a throttled tenant may have paid off enough for its next request
-    MISSING = 10  # a proposal that other backups have voted for is overdue
+    TERM = 10  # the replica may have a reason to end the primary's term
 
 
 def earliest(times_ns: Iterable[int | None]) -> int | None:
@@ -51,7 +51,7 @@ class Deadlines:
         execute_ns: int | None,
         acks_ns: int | None,
         deferred_ns: int | None,
-        missing_ns: int | None,
+        term_ns: int | None,
     ) -> None:
         """Set the deadline of every timer.  Pass None to disarm a timer."""
         self._at = (
@@ -65,7 +65,7 @@ class Deadlines:
             execute_ns,
             acks_ns,
             deferred_ns,
-            missing_ns,
+            term_ns,
         )
         self.earliest_ns = earliest(self._at)
 

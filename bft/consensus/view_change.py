@@ -163,6 +163,12 @@ class ViewChanges:
         supporters = sum(v.message.view >= self._current.view for v in self._votes.values())
         return supporters >= self._context.quorums.quorum
 
+    @property
+    def has_primary_joined(self) -> bool:
+        """Whether the primary of the view that has not begun yet has sent its own VIEW-CHANGE for that view."""
+        vote = self._votes.get(self._context.quorums.primary(self._current.view))
+        return vote is not None and vote.message.view == self._current.view
+
     # --- entering
 
     def make_new_view(self, has_body: Callable[[Seq, Digest], bool]) -> Authenticated[NewView] | None:

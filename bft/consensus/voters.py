@@ -3,6 +3,8 @@
 This is used only for readiness and the status, never by the protocol.  A peer is counted if its latest STATUS is recent
 and shows normal operation in a view.  A recovering replica is recognised by the fact that it reports no reading of the
 agreed clock (see `AgreedClock.report_ns`).
+
+The planned end of a term is no failure.  For a few seconds after it, the replica and its peers count as before.
 """
 
 from __future__ import annotations
@@ -23,19 +25,31 @@ class Voters:
         self._interval_ns = context.parameters.idle_status_interval_ns
         self._latest: dict[ReplicaId, tuple[int, Status]] = {}  # with the monotonic time of arrival
         self._executed: dict[ReplicaId, deque[tuple[int, Seq]]] = {}  # one claim per interval, oldest first
+        self._routine_until_ns = 0  # monotonic: until then, a planned view change is no failure
+        self._routine_from: View = 0  # the view that it has ended
+
+    def leave_view(self, view: View, *, is_planned: bool) -> None:
+        self._routine_from = view
+        self._routine_until_ns = self._context.now_ns + _SILENT_INTERVALS * self._interval_ns if is_planned else 0
+
+    def is_change_routine(self, now_ns: int) -> bool:
+        """Return whether the latest view change was planned, and began only a moment ago."""
+        return now_ns < self._routine_until_ns
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         now_ns = self._context.now_ns
-        self._latest[sender] = (now_ns, status)
+        if status.active or not self.is_change_routine(now_ns):
+            self._latest[sender] = (now_ns, status)
         claims = self._executed.setdefault(sender, deque(maxlen=_SILENT_INTERVALS))
         if not claims or now_ns >= claims[-1][0] + self._interval_ns:
             claims.append((now_ns, status.last_executed))
 
-    def views(self, now_ns: int) -> dict[ReplicaId, View]:
-        """Return the view of each peer that appears to be voting."""
+    def views(self, now_ns: int, *, current: View) -> dict[ReplicaId, View]:
+        """Return the view of each peer that appears to be voting.  ``current`` is this replica's view."""
         since_ns = now_ns - _SILENT_INTERVALS * self._interval_ns
+        following = range(self._routine_from, current) if self.is_change_routine(now_ns) else ()
         return {
-            peer: status.view
+            peer: current if status.view in following else status.view
             for peer, (heard_ns, status) in self._latest.items()
             if heard_ns > since_ns and status.active and status.clock_ns
         }

@@ -10,10 +10,9 @@ Messages never contain reference cycles, so the garbage collector does not need 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Mapping
 from enum import IntEnum
 from hashlib import sha256
-from itertools import accumulate
 from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar, final
 
 from msgspec import Meta, Struct
@@ -427,26 +426,10 @@ class FetchBodies(Struct, frozen=True, gc=False):
     digests: tuple[Digest, ...]
 
 
-_BODIES_VERIFIED_MAX: Final = 256  # requests
-
-
 class Bodies(Struct, frozen=True, gc=False):
     """The answer to ``FetchBodies``.  Each batch is authenticated by the digest that was requested."""
 
     batches: tuple[Batch, ...]
-
-    @staticmethod
-    def count_verified(request_counts: Iterable[int]) -> int:
-        """Return how many of the first batches have their requests verified, given the size of each batch.
-
-        That is the first batch, and further ones up to a total number of requests, so that no frame costs seconds.
-        """
-        return max(1, sum(total <= _BODIES_VERIFIED_MAX for total in accumulate(request_counts)))
-
-    @property
-    def verified(self) -> tuple[Batch, ...]:
-        """The batches whose requests the codec has verified.  Any other needs a digest that a quorum has prepared."""
-        return self.batches[: self.count_verified([len(batch.requests) for batch in self.batches])]
 
 
 class StableCheckpoint(Struct, frozen=True, gc=False):

@@ -36,7 +36,7 @@ class Thresholds:
     rejoin_grants_max: int = 5  # the grants that a peer can save up; `AmnesiacHelper.tolerates_batch` allows no more
     padding_depth: int = 32  # the empty batches that may be in flight on the way to a checkpoint
     padding_interval_ns: int = 5 * SECOND  # all clients together earn the padding for one checkpoint in this time
-    padding_grants_max: int = 5  # and can save up this many
+    padding_grants_max: int = 3  # and can save up this many
     handover_ns: int = 5 * SECOND  # a primary that is about to stop waits this long for a checkpoint
     roll_call_repeat_ns: int = 2 * SECOND  # how often a replica checks whether it is ready, and asks a newcomer
     journal_repeat_ns: int = 2 * SECOND  # how often it resends its latest signature of the journal
@@ -45,9 +45,7 @@ class Thresholds:
     resent_proposals: int = 4  # the number of those slots for which it also repeats its proposals
     fetched_bodies: int = 16  # the number of bodies requested in one FETCH-BODIES
     large_batch_bytes: int = 64 << 10  # a larger batch is not repeated while the first copy may still be in transit
-    commits_measured: int = 16  # the recent commit times against which a backup compares the primary
-    lost_time_percent: int = 100  # of the request timeout: the lost time at which a backup finds the primary slow
-    prompt_requests: int = 256  # measured requests until a backup tolerates less delay again
+    term_timeouts: int = 10  # the shortest full term of a primary, in request timeouts of work
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

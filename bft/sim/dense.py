@@ -226,9 +226,7 @@ def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict
         resent_proposals=chance.choice((1, 4)),
         fetched_bodies=chance.choice((1, 16)),
         large_batch_bytes=chance.choice((100, 64 << 10)),
-        commits_measured=2,
-        lost_time_percent=chance.choice((5, 30)),
-        prompt_requests=2,
+        term_timeouts=chance.choice((1, 1, 10)),
     )
     return {
         "status_interval_ns": interval_ns,

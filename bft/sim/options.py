@@ -393,9 +393,9 @@ class SimOptions:
 
     @property
     def delay_bound_ns(self) -> int:
-        """The delay bound from docs/consensus.md for up to twelve tenants.  It is three request timeouts for n = 4."""
+        """The delay bound from docs/consensus.md for up to twelve tenants.  It is 4.5 request timeouts for n = 4."""
         f = max(1, (self.n - 1) // 3)
-        return ((2 << f) - 2 + f) * self.request_timeout_ns
+        return ((2 << f) - 2 + f) * self.request_timeout_ns + 3 * self.request_timeout_ns // 2
 
     def sending_ns(self, size: int) -> int:
         """Return how long a link takes to send `size` bytes."""

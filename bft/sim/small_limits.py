@@ -49,7 +49,9 @@ TREE_SHAPE: Final[dict[str, tuple[int, ...]]] = {
 CAPACITIES: Final[dict[str, tuple[int, ...]]] = {
     "consensus.early_replies._BATCH_BYTES_MAX": (300,),
     "consensus.equivocation.NEW_VIEWS_MAX": (1, 2),
-    "consensus.liveness.slow_primary._RELAXED_MAX": (1, 2),
+    "consensus.liveness.terms._CREDIBLE_WAITS": (1, 2),
+    "consensus.liveness.terms._TENANTS_MEASURED": (1, 2),
+    "consensus.liveness.terms._LONGEST_TERM": (1, 2),
     "consensus.recovery.retransmission._COPIES_REMEMBERED": (1, 4),
     "consensus.recovery.retransmission._DOUBLINGS": (1, 2),
     "execution.query_answers._COUNTED_MAX": (1,),

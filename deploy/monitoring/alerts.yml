@@ -90,21 +90,19 @@ groups:
             progress, either the tenant is queuing a lot of expensive work, or the primary is slow or faulty.
       - alert: BftFrequentViewChanges
         expr: >
-          count by (job) (group by (job, instance) (increase(bft_view_changes_total[15m]) > 5))
+          count by (job) (group by (job, instance) (rate(bft_view_change_seconds_total[15m]) > 0.02))
           >= on (job) job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
-          summary: "View changes are frequent in {{ $labels.job }}. Replicas may be slow, disconnected or faulty."
+          summary: "{{ $labels.job }} spends more than 2% of its time in view changes. Replicas may be slow, disconnected or faulty."
       - alert: BftSlowPrimary
         expr: >
-          count by (job) (group by (job, instance) (
-            avg_over_time(bft_primary_turn_around_seconds[2m]) > 0.6 * avg_over_time(bft_primary_tolerated_seconds[2m])
-          ))
+          count by (job) (group by (job, instance) (avg_over_time(bft_primary_lost_time_ratio[5m]) > 0.5))
           >= on (job) job:bft_reports_needed{instance=""}
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The primary of {{ $labels.job }} delays requests by nearly as much as the backups tolerate. Restart it so that another replica leads, and check its machine."
+          summary: "Primaries of {{ $labels.job }} keep losing time, although the backups replace them. Run `bft doctor`, and look for a slow machine or a hostile tenant."
       - alert: BftStoreNearlyFull
         expr: >
           count by (job) (group by (job, instance) (bft_store_bytes / bft_store_bytes_max > 0.9))

@@ -121,7 +121,8 @@ def kill(cluster: ProcessCluster, replica: int) -> None:
 
 def causes_of_view_changes(cluster: ProcessCluster) -> list[str]:
     logs = [(cluster.replica(replica) / launcher.LOG_FILE).read_text() for replica in range(cluster.n)]
-    return [json.loads(line)["cause"] for log in logs for line in log.splitlines() if "view change started" in line]
+    lines = [line for log in logs for line in log.splitlines()]
+    return [json.loads(line)["cause"] for line in lines if "view change started" in line or "view entered" in line]
 
 
 def wait_until(condition: Callable[[], bool]) -> None:

@@ -32,7 +32,7 @@ async def test_a_primary_that_orders_only_forged_requests_is_deposed(target: Tar
             await victim.put(KEY, b"attacked", timeout=30)
         await asyncio.to_thread(wait_until, lambda: victim.status().view > 0)  # early replies carry no view
         assert victim.status().view == 1
-    assert ViewChangeCause.REQUEST_TIMEOUT in target.view_changes()[1]
+    assert ViewChangeCause.SLOW_PRIMARY in target.view_changes()[1]
 
 
 @pytest.mark.parametrize("attack", ["relays"])

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
+from unittest.mock import patch
 
 from bft.consensus.effects import Broadcast, Effect, Send
 from bft.protocol.messages import Commit, Prepare
@@ -41,10 +42,11 @@ class NoVotes(Behaviour):
         return () if is_vote else (effect,)
 
 
+@patch("bft.consensus.liveness.terms._GUESSED_PAR", 1 / 8)  # otherwise this network would end the first term early
 def kill_primary(n: int, *, seed: int = 1, liars: dict[int, str] | None = None, loses_machine: bool = True) -> Outcome:
     """Run the scenario with 20 ms links and 100 Mbit/s uplinks. `liars` maps replicas to their behaviours.
 
-    Without `loses_machine`, only the process ends, and the backups need no timeout.
+    Without `loses_machine`, only the process ends, and the backups notice that immediately.
     """
     options = SimOptions(
         seed=seed,

@@ -37,6 +37,7 @@ def scene_for(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
         operations=1,
         think_ns=5 * MS,
         delay_ns=20 * MS,
+        request_timeout_ns=4 * SECOND,  # with a shorter one, this network is slow enough to end a first term early
         checkpoint_interval=8,
         window=16,
         fault_phase_ns=1 * SECOND,

@@ -3,7 +3,6 @@
 import pytest
 
 from bft.consensus.late_votes import LateVotes
-from bft.consensus.liveness.missing_proposals import MissingProposals
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import scenario
@@ -33,17 +32,11 @@ def test_simulated_power_losses_hit_votes_that_are_not_yet_on_disk(monkeypatch):
         scenario(**OUTAGES)
 
 
-@pytest.mark.parametrize(("is_fetched", "view"), [(True, 0), (False, 1)])
-def test_a_request_acknowledged_only_by_early_replies_is_eventually_executed_everywhere(monkeypatch, is_fetched, view):
-    """The primary hides the last batch from one backup, and the client does not retransmit.
-
-    If that backup cannot fetch the batch either, no backup commits it in this view.
-    """
-    if not is_fetched:
-        monkeypatch.setattr(MissingProposals, "take", lambda *_: None)
+def test_a_request_acknowledged_only_by_early_replies_is_eventually_executed_everywhere():
+    """The primary hides the last batch from one backup, so none commits it, and the client does not retransmit."""
     liar = "after(1s, early_replies_alone + silent_to_f + stalled_transfer)"
     run = scenario(seed=1, clients=1, requests=2, in_flight=1, think_ns=2 * SECOND, byzantine=((0, liar),))
-    assert (run.accepted, run.view) == (2, view)
+    assert (run.accepted, run.view) == (2, 1)
 
 
 def test_some_seeds_include_power_losses():

@@ -49,10 +49,11 @@ def one_disk_is_slow(world: Simulation) -> None:
 
 
 def primary_crashes(world: Simulation) -> None:
-    """Afterwards every quorum includes replica 3."""
+    """Afterwards every quorum includes replica 3, which ends the next terms early.  Each of them is a change too."""
     world.hosts[0].crash()
     for client in world.clients:
         client.on_primary_disconnected()
+    serve(world, world.clients[:1], 5 * TIMEOUT_S)
 
 
 CHANGES: dict[str, tuple[Change, Change]] = {

@@ -74,6 +74,16 @@ def test_a_client_that_keeps_asking_gets_only_its_ration():
     assert max(counts[:2]) < counts[2] == 16
 
 
+def test_a_view_change_does_not_refill_the_ration():
+    thresholds = Thresholds(padding_grants_max=1, padding_interval_ns=600 * SECOND, handover_ns=0)
+    cluster = IdleCluster(limits=(("checkpoint_interval", 16), ("window", 32), ("thresholds", thresholds)))
+    requests_until(cluster, 16)
+    cluster.hosts[0].transfer_leadership()
+    cluster.scheduler.run_until(cluster.scheduler.now_ns + SECOND)
+    assert {host.core.view for host in cluster.hosts if host.core} == {1}
+    assert requests_until(cluster, 32) == 16
+
+
 def test_a_client_without_any_right_gets_no_padding(monkeypatch):
     cluster = IdleCluster()
     monkeypatch.setattr(BatchExecutor, "is_entitled", lambda *_: False)

@@ -18,10 +18,9 @@ from bft.consensus.early_replies import EarlyReplies
 from bft.consensus.late_votes import LateVotes
 from bft.consensus.liveness.complaints import Complaints
 from bft.consensus.liveness.empty_batches import EmptyBatches
-from bft.consensus.liveness.missing_proposals import MissingProposals
 from bft.consensus.liveness.pending_requests import PendingRequests
-from bft.consensus.liveness.slow_primary import SlowPrimaryDetector
 from bft.consensus.liveness.suspicion import Suspicion
+from bft.consensus.liveness.terms import Terms
 from bft.consensus.ordering import Ordering
 from bft.consensus.recovery.amnesia import AmnesiaGuard
 from bft.consensus.recovery.rejoin_help import AmnesiacHelper
@@ -112,6 +111,10 @@ def leave_at_any_complaint(self):
     return fx.ViewChangeCause.OTHERS_COMPLAINED if self._latest else None
 
 
+def remember_batch(self, executed, _):
+    vars(self).setdefault("_batches", []).append(len(executed.requests))
+
+
 def liar(move: str, replica: int = 3, **more: Any) -> dict[str, Any]:
     return {"liars": (replica,), "standing_lie": move, **more}
 
@@ -126,7 +129,6 @@ BUSY = {
     "window": 8,
 }
 LATE = {"latecomers": (3,), **QUICK}
-STARVED = {"byzantine": ((0, "strategy(starved=1,mute=1)"),)}
 STALLS = {"stalls": 2}
 LOST = {"lost_disks": 1, **QUICK}
 
@@ -163,7 +165,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_fresh_reading": ((AgreedClock, "propose_ns", lambda self: self.read_ns() + 10**7), {}),
     "check_request_is_answered": (returns(ReplicaContext, "answer"), {}),
     "check_relay": ((PendingRequests, "on_relay", lambda self, _, request: self._context.send(3, request)), STALLS),
-    "check_request_deadline": (returns(Suspicion, "request_due_ns"), STALLS),
+    "check_request_deadline": (returns(Replica, "_leave_view_if_due"), STALLS),
     "check_results_are_sent": (returns(PendingRequests, "answer"), {}),
     "check_relay_is_accepted": ((PendingRequests, "on_relay", refuse_relay), STALLS),
     "check_batch_content": ((Batcher, "on_relay", lambda *_: True), {**BUSY, "stalls": 1}),
@@ -171,15 +173,10 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_departure": ((Complaints, "cause_to_leave", property(leave_at_any_complaint)), liar("complain")),
     "check_due_departure": (returns(ViewChanges, "primary_left"), liar("leave_view", 0)),
     "check_overdue_departure": (returns(Suspicion, "expect_new_view"), {"crash_stop": (1,), **STALLS}),
-    "check_complaint": (returns(SlowPrimaryDetector, "is_slow", value=True), {}),
-    "check_slow_primary_is_noticed": (
-        returns(SlowPrimaryDetector, "is_slow", value=False),
-        {"byzantine": ((0, "slow_primary"),)},
-    ),
-    "check_missing_proposal_is_fetched": (returns(MissingProposals, "fetch_if_due"), STARVED),
-    "check_only_voters_are_asked": (
-        alters("send", m.FetchBodies, lambda query: m.FetchBodies(2 * query.digests)),
-        STARVED,
+    "check_complaint": (returns(Terms, "reason_to_complain", value=fx.ViewChangeCause.TERM_OVER), {}),
+    "check_full_term_ends": (
+        returns(Terms, "reason_to_complain"),
+        {"clients": 1, "requests": 200, "think_ns": SECOND // 10, "in_flight": 1},
     ),
     "check_complaint_is_repeated": ((Complaints, "complain_if_due", complain_once), {"crash_stop": (0,), "loss": 0.2}),
     "check_cause_of_complaint": (
@@ -238,7 +235,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),
     "check_view_is_announced": (alters("note", fx.SendReply), {"planned_stops": 4}),
     "check_old_states": (returns(StateServer, "release"), QUICK),
-    "check_tables": (returns(SlowPrimaryDetector, "forget_until"), {**BUSY, **QUICK}),
+    "check_tables": ((Terms, "on_executed", remember_batch), {**BUSY, **QUICK}),
     "check_kept_proposal_is_accepted": (returns(Replica, "_release_early"), {**BUSY, **QUICK, "reorder": 0.3}),
     "check_admission": (returns(Recovery, "knows_admitted", value=True), LOST),
     "check_restored_votes": (returns(LateVotes, "end_replay"), {"crashes": 3}),

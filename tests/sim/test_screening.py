@@ -1,4 +1,4 @@
-"""The screening ranks attacks by what they cost in a minute of virtual time."""
+"""The screening ranks attacks by what they cost in virtual time."""
 
 from random import Random
 
@@ -6,8 +6,8 @@ import pytest
 
 from bft.sim.byzantine import NAMES, parse
 from bft.sim.search import screening
-from bft.sim.search.screening import Attack, attacks, measure, measure_unless_replaced, screen
-from bft.sim.search.strategy_search import KINDS, worst_of
+from bft.sim.search.screening import Attack, attacks, measure, screen, tolerated_latency_ms
+from bft.sim.search.strategy_search import KINDS
 
 pytestmark = pytest.mark.sim
 
@@ -25,40 +25,29 @@ def test_every_kind_of_strategy_is_drawn_with_valid_settings(kind):
 
 
 def test_the_equivocator_is_convicted_and_then_replaced():
-    row = measure(Attack(4, ((0, "equivocate"),)), "wan")
+    row = measure(Attack(4, ((0, "equivocate"),)), "wan", seconds=2)
     assert row.convicted_s is not None
     assert row.replaced_s is not None
     assert row.convicted_s < row.replaced_s
-    assert row.lies > 1000
+    assert row.lies > 10
 
 
 @pytest.mark.slow
 def test_a_tolerated_delay_outranks_a_longer_delay_and_a_single_view_change(monkeypatch):
-    slow = [Attack(4, ((0, f"strategy(ms={ms})"),)) for ms in (400, 6)]
+    slow = [Attack(4, ((0, f"strategy(ms={ms})"),)) for ms in (400, 40)]
     monkeypatch.setattr(screening, "attacks", lambda: [[Attack(4, ((0, "silent"),))], slow])
     lasting, brief = screen("lan", lambda _: None)
-    assert (lasting.faults, lasting.replaced_s) == (("0=strategy(ms=6)",), None)
+    assert lasting.faults == ("0=strategy(ms=40)",)
     assert brief.share > 0.8
 
 
 @pytest.mark.slow
-def test_the_longest_steady_delay_that_goes_unpunished_leaves_a_third_of_the_throughput():
-    worst = worst_of(KINDS[0], "wan", Random(1))
-    assert 1 / 3 < worst.share < 0.6
+@pytest.mark.parametrize(("delay_ms", "is_tolerated"), [(15, True), (80, False)])
+def test_a_short_run_tells_the_search_whether_a_delay_is_tolerated(delay_ms, is_tolerated):
+    attack = Attack(4, ((1, f"strategy(ms={delay_ms})"),), is_settled=True)
+    assert (tolerated_latency_ms(attack, "wan") is not None) == is_tolerated
 
 
 @pytest.mark.slow
-def test_a_primary_whose_replacement_is_forecast_is_replaced():
-    attack = Attack(4, ((0, "strategy(ms=200)"),))
-    assert measure_unless_replaced(attack, "wan", calls=30) is None
-    assert measure(attack, "wan").replaced_s is not None
-
-
-@pytest.mark.slow
-def test_an_extrapolated_run_agrees_with_one_that_is_simulated_to_its_end(monkeypatch):
-    attack = Attack(4, ((0, "equivocate"),))
-    estimated = measure(attack, "wan")
-    monkeypatch.setattr(screening, "_STEADY_CALLS", 10**9)
-    whole = measure(attack, "wan")
-    assert estimated.share == pytest.approx(whole.share, rel=0.1)
-    assert estimated.lies == pytest.approx(whole.lies, rel=0.2)
+def test_callers_that_rest_on_a_lan_count_as_much_as_callers_that_do_not():
+    assert measure(Attack(4), "lan", seconds=15).share == pytest.approx(1, rel=0.05)

@@ -75,11 +75,12 @@ def test_the_guarantees_hold_under_random_attacks(seed):
 
 
 def test_a_request_that_exceeds_the_delay_bound_is_detected():
-    with pytest.raises(Violation, match="no result within 6 s"):
-        timely(cut_off=((0, 0, 7 * SECOND), (1, 0, 7 * SECOND)))
+    with pytest.raises(Violation, match="no result within 9 s"):
+        timely(cut_off=((0, 0, 10 * SECOND), (1, 0, 10 * SECOND)))
 
 
-def test_deposing_a_correct_primary_is_detected():
+def test_a_timeout_of_a_correct_primary_is_detected(monkeypatch):
+    monkeypatch.setattr("bft.consensus.liveness.terms._PATIENCE", 10)  # otherwise its term would end first
     with pytest.raises(Violation, match="deposed the correct primary of view 0"):
         timely(cut_off=((0, SECOND, 7 * SECOND),))
 

@@ -17,6 +17,12 @@ SILENT_AFTER_1500_MS = "after(1500ms, silent)"
 ALL_CONNECTED = ((0, 1, 2, 3),)  # needed at first, because a replica signs nothing until its peers answer
 
 
+@pytest.fixture
+def only_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No term ends early, so a view change shows that a timer has expired."""
+    monkeypatch.setattr("bft.consensus.liveness.terms._PATIENCE", 1000)
+
+
 def test_a_view_change_completes_even_if_its_first_messages_are_lost():
     """Only replica 0 can reach the others, so nobody else sees a quorum of VIEW-CHANGEs until the links recover."""
     hub = (500 * MS, ALL_CONNECTED), (4 * SECOND, ((0, 1), (0, 2), (0, 3)))
@@ -39,6 +45,7 @@ def test_a_new_view_begins_at_the_highest_checkpoint_of_all_its_view_changes():
     assert run.view == 1
 
 
+@pytest.mark.usefixtures("only_timeouts")
 def test_no_request_timer_fires_while_a_view_change_is_under_way():
     """Messages are slow, and the request that caused the view change is still pending."""
     run = scenario(
@@ -90,7 +97,7 @@ def test_a_paused_replica_catches_up_after_resuming():
     """The replica is unreachable for four seconds. Its peers drop the missed batches, so it needs a state transfer."""
     run = scenario(
         pauses=2,
-        rounds=((4 * SECOND, ((0, 1, 2), (3,))),),
+        rounds=((500 * MS, ALL_CONNECTED), (4 * SECOND, ((0, 1, 2), (3,)))),
         checkpoint_interval=2,
         window=4,
         batch_requests_max=1,
@@ -135,6 +142,7 @@ def test_one_faulty_replica_cannot_make_view_numbers_run_away():
     assert run.view < 10
 
 
+@pytest.mark.usefixtures("only_timeouts")
 def test_a_proposal_that_arrives_before_the_checkpoint_votes_is_kept():
     """The primary's window moves first, so backups must buffer its proposals to avoid needless view changes."""
     run = scenario(

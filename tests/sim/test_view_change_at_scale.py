@@ -1,4 +1,4 @@
-"""A large cluster replaces a dead primary in one view change and about one timeout, whatever f replicas withhold."""
+"""A large cluster replaces a dead primary in one view change and within a timeout, whatever f replicas withhold."""
 
 from functools import cache
 
@@ -19,15 +19,15 @@ def undisturbed(n: int) -> Outcome:
 
 
 @pytest.mark.parametrize("n", SIZES)
-def test_failover_needs_one_view_change_and_under_one_and_a_half_timeouts(n: int) -> None:
+def test_failover_needs_one_view_change_and_less_than_a_timeout(n: int) -> None:
     assert undisturbed(n).view == 1
-    assert TIMEOUT_NS <= undisturbed(n).pause_ns < 1.5 * TIMEOUT_NS
+    assert TIMEOUT_NS / 4 <= undisturbed(n).pause_ns < TIMEOUT_NS
 
 
-def test_failover_needs_no_timeout_if_only_the_process_has_died() -> None:
+def test_failover_does_not_wait_if_only_the_process_has_died() -> None:
     outcome = kill_primary(4, loses_machine=False)
     assert outcome.view == 1
-    assert outcome.pause_ns < TIMEOUT_NS / 3
+    assert outcome.pause_ns < TIMEOUT_NS / 4
 
 
 @pytest.mark.parametrize("n", SIZES)

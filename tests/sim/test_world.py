@@ -6,9 +6,7 @@ from collections import Counter
 import pytest
 
 from bft.consensus.effects import CheckpointTaken, LeftView, Stable
-from bft.consensus.events import Received
 from bft.consensus.ordering import Ordering
-from bft.consensus.replica import Replica
 from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
 from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.disk import SimulatedDisk
@@ -159,19 +157,3 @@ def test_larger_batch_sizes_leave_the_other_options_of_a_seed_unchanged():
     large = SimOptions.draw(25, 4)
     assert (large.batch_requests_max, large.in_flight) == (16, 8)
     assert (large.operations, large.sync_ns, large.snapshot_ns, large.partitions) == (3, 500_000, MS, 2)
-
-
-def test_a_queued_message_carries_its_arrival_time(monkeypatch):
-    """This allows the simulator to model a replica that is itself slow."""
-    waited_ns = []
-    consume = Replica._consume
-
-    def measured(self, event):
-        if isinstance(event, Received) and event.arrived_ns is not None:
-            waited_ns.append(self._context.now_ns - event.arrived_ns)
-        consume(self, event)
-
-    monkeypatch.setattr(Replica, "_consume", measured)
-    options = SimOptions(seed=5, pauses=4)
-    simulate(options)
-    assert max(waited_ns) > 100 * options.delay_ns

@@ -5,8 +5,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from bft.sim.search.screening import CALLERS, Screened, screen
-from bft.sim.search.strategy_search import search
+from bft.sim.search.screening import CALLERS, SCREENED_S, Screened, screen
+from bft.sim.search.strategy_search import ATTACK_S, search
 from bft_bench import machine, results, sweep
 from bft_bench.emulation.network import Profile
 from bft_bench.faults import NONE, Fault
@@ -74,7 +74,9 @@ def markdown(document: Mapping[str, Any]) -> str:
         real = summary.markdown({"points": found["confirmed"], "repeat": 1, "capacities": []})
         simulated = markdown_table(titles, [_row(each) for each in found["screened"]], texts=2)
         parts.append(f"**{network.upper()}, real processes, {CALLERS} callers for {_DURATION_S:g} s**\n\n{real}")
-        parts.append(f"**{network.upper()}, simulated and extrapolated to one minute**\n\n{simulated}\n")
+        parts.append(
+            f"**{network.upper()}, simulated: behaviours for {SCREENED_S} s, kinds for {ATTACK_S} s**\n\n{simulated}\n"
+        )
     return "\n".join(parts)
 
 

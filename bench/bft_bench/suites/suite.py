@@ -14,7 +14,7 @@ from bft.errors import EnvironmentFailure
 from bft_bench import machine
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
-from bft_bench.faults import CRASH, FREEZE, Fault
+from bft_bench.faults import CRASH, FREEZE, PRIMARY, Fault
 from bft_bench.figures.costs import BUSY_CORES
 from bft_bench.helper import Step
 from bft_bench.janitor import workplace
@@ -58,8 +58,8 @@ _ONE_LIAR: Final = BenchOptions(clients=2, bundle=1, reads=0.5, duration_s=8.0, 
 _TWO_LIARS: Final = replace(_ONE_LIAR, replicas=7, faults=_LIARS)
 # An open loop, because a closed one would measure how long etcd keeps the calls that it forwarded to the old leader.
 _STEADY: Final = BenchOptions(clients=3, concurrency=3000, rate=300, duration_s=9.0, warmup_s=1.0)
-_KILLED: Final = replace(_STEADY, faults=(Fault(0, CRASH, 3.0),))
-_FROZEN: Final = replace(_STEADY, faults=(Fault(0, FREEZE, 3.0, 8.0),))
+_KILLED: Final = replace(_STEADY, faults=(Fault(PRIMARY, CRASH, 3.0),))
+_FROZEN: Final = replace(_STEADY, faults=(Fault(PRIMARY, FREEZE, 3.0, 8.0),))
 _PAUSE: Final = {"pause_ms": "longest pause, ms"}
 _ATTACKED: Final = {
     "before_per_s": "ops/s before",

@@ -95,6 +95,10 @@ class System(ABC):
         """Return the options for result.json that the system knows better than the command line."""
         return {}
 
+    async def primary(self) -> int:
+        """Return the number by which a fault names the current primary.  etcd's leader is always 0."""
+        return 0
+
     async def begin(self, fault: Fault) -> None:
         """Start a fault.  `BenchOptions` refuses the faults that a system does not support."""
         raise NotImplementedError

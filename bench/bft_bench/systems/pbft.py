@@ -20,7 +20,7 @@ from bft.ops.founding.certificates import add_identity
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft_bench.emulation.network import proxied
-from bft_bench.faults import CRASH, FREEZE, Fault
+from bft_bench.faults import CRASH, FREEZE, PRIMARY, Fault
 from bft_bench.helper import BFT, output_of, spawn
 from bft_bench.systems.base import BUNDLE, POLL_S, WAIT_MAX_S, ManagedSystem, System
 from bft_bench.systems.processes import ReplicaControl, ReplicaProcesses
@@ -174,6 +174,9 @@ class PbftSystem(ManagedSystem):
                     return
                 await asyncio.sleep(POLL_S)
 
+    async def primary(self) -> int:
+        return await self.leader_changes() % self.options.replicas
+
     async def leader_changes(self) -> int:
         return max([status["view"] for status in await self.statuses() if status is not None], default=0)
 
@@ -228,8 +231,12 @@ class PbftSystem(ManagedSystem):
 
     def _behaviours_of(self, replicas: Sequence[int]) -> list[str]:
         """Return the arguments with which a first signal begins a replica's behaviour, and a second one ends it."""
-        faults = [fault for fault in self.options.faults if fault.replica in replicas and not fault.is_outage]
-        return [f"--behaviour={fault.replica}={fault.behaviour}@signal" for fault in faults]
+        return [
+            f"--behaviour={replica}={fault.behaviour}@signal"
+            for fault in self.options.faults
+            for replica in replicas
+            if fault.replica in (replica, PRIMARY) and not fault.is_outage
+        ]
 
     async def _up(self, control: ReplicaControl, *arguments: object) -> None:
         """Run `bft cluster up` with the run's durability and disk, and with the journal's throttle disabled."""

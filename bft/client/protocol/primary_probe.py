@@ -1,7 +1,7 @@
 """Chooses which small requests a client sends to all replicas immediately, so that the backups can time the primary.
 
 A primary can delay a request that no backup knows about until the client retransmits it. If the backups have the
-request too, they measure the delay and replace a primary that costs too much time (`slow_primary` in `bft.consensus`).
+request too, they measure the delay and replace a primary that costs too much time (`terms` in `bft.consensus`).
 Sending a request to all replicas costs n - 1 extra messages in each direction, so only a random sample is sent that
 way. The longer requests take, the larger the sample is. When many requests are outstanding, sampling about one of them
 is enough, so an overloaded cluster receives little additional load.

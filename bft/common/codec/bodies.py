@@ -170,10 +170,9 @@ def _bodies_shape(window: int, requests_max: int) -> Shape:
 
 
 def _bodies(d: Decoder, body: bytes) -> Bodies:
-    """Decode fetched batches.  The first are verified, because a backup also fetches proposals without a quorum."""
+    """Decode fetched batches.  A replica asks only for batches whose digest a quorum has prepared."""
     (batches,) = _bodies_shape(d.limits.window, d.limits.batch_requests_max).read(body)
-    verified = Bodies.count_verified([len(requests) for _, requests, *_ in batches])
-    decoded = (_batch(d, raw, proven=place >= verified) for place, raw in enumerate(batches))
+    decoded = (_batch(d, raw, proven=True) for raw in batches)
     return Bodies(_answer(d.limits, decoded))
 
 

@@ -320,7 +320,7 @@ class Delays(Struct, frozen=True):
 
 
 class TurnAroundStatus(Struct, frozen=True):
-    """How promptly the primary has proposed what a backup relayed.  See `bft.consensus.liveness.slow_primary`."""
+    """The waits of the tenant that has lost most time in this term.  See `bft.consensus.liveness.terms`."""
 
     requests: int = 0  # how many were measured
     mean_us: int = 0
@@ -409,6 +409,7 @@ class ReportedStatus(ProcessStatus, frozen=True, kw_only=True):
     executed_batches: int = 0
     queries: int = 0
     view_changes: int = 0
+    view_change_seconds: float = 0.0  # the time spent in them
     view_change_causes: Counters = {}
     complaints: Counters = {}  # by cause
     divergences: int = 0

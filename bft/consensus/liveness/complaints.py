@@ -1,6 +1,6 @@
 """Lets the replicas agree to replace the primary before any of them leaves the view.
 
-A backup can detect some faults without a timeout; `Replica._reason_to_complain` lists them.  These verdicts depend on
+Some reasons to end a view need no timeout; `Replica._reason_to_complain` lists them.  These verdicts depend on
 the backup's own observations, so they can be wrong, and different backups reach them at different times.  A backup that
 left the view alone would take its vote with it.  With f replicas down, that would stop the cluster until a timeout.
 The backup therefore only sends a COMPLAINT and continues to vote:
@@ -49,7 +49,7 @@ class Complaints:
         view_changes: ViewChanges,
         own_reason: Callable[[], ViewChangeCause | None],
     ) -> None:
-        """``own_reason`` returns the fault that this replica currently observes in the primary, if any."""
+        """``own_reason`` returns why this replica itself wants to end the view now, if it does."""
         self._context = context
         self._current = current
         self._view_changes = view_changes
@@ -65,7 +65,8 @@ class Complaints:
     @property
     def cause(self) -> ViewChangeCause | None:
         """Why this replica complains about the current view at the moment, or None if it does not."""
-        if not self._current.active:
+        # A view that has not begun may be left only once it is anchored, which the amnesiac's bound V needs.
+        if not (self._current.active or self._view_changes.has_quorum):
             return None
         if reason := self._own_reason():
             return reason
@@ -102,11 +103,6 @@ class Complaints:
         if self._context.id not in complainers or self._context.recovering:
             return None
         return self.cause if len(complainers) >= self._context.quorums.quorum else None
-
-    def is_primary_disputed(self) -> bool:
-        """Return whether any peer complains about the current view or has left it."""
-        others = self._complainers() - {self._context.id}
-        return bool(others or self._view_changes.in_higher_views())
 
     def _record(self, replica: ReplicaId, view: View) -> None:
         self._latest[replica] = _Latest(view, self._context.now_ns + self._context.parameters.silence_max_ns)

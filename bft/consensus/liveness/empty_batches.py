@@ -60,7 +60,7 @@ class EmptyBatches:
         self._leadership_transfer = leadership_transfer
         self._is_idle = False  # whether a whole status interval without a batch has passed since the last request
         self._asked_until: Seq = 0  # the end of the padding that a client has asked for
-        self._granted_until: Seq = 0  # and of the padding that this replica has granted as the primary
+        self._granted_until: Seq = 0  # and of the padding that the ration covers
         self._repaid_ns = 0  # monotonic: when the clients will have earned all of their grants back
 
     # --- the two lists
@@ -127,15 +127,16 @@ class EmptyBatches:
     def on_accepted(self, seq: Seq, batch: Batch) -> None:
         """Note the requests for a checkpoint in a batch that this replica proposes or accepts.
 
-        The primary grants them within a ration that all tenants share.  A backup expects the padding in any case,
-        because a faulty primary could just as well repeat the request in every batch.
+        The primary grants them within a ration that all tenants share.  Every replica keeps that ration, because a
+        tenant could otherwise refill it with a view change.  A backup expects the padding in any case, because a faulty
+        primary could just as well repeat the request in every batch.
         """
         asking = [each.message for each in batch.requests if each.message.wants_checkpoint]
         if not asking:
             return
         until = seq + -seq % self._context.parameters.checkpoint_interval - LEFT_TO_CLIENT
         self._asked_until = max(self._asked_until, until)
-        if self._ordering.is_primary and until > max(seq, self._granted_until) and self._grant(asking):
+        if until > max(seq, self._granted_until) and self._grant(asking):
             self._granted_until = until
 
     def _grant(self, asking: list[Request]) -> bool:

@@ -13,7 +13,7 @@ from typing import Final
 
 from bft.consensus.context import CurrentView, ReplicaContext
 from bft.consensus.effects import USEFUL, Proposed
-from bft.consensus.liveness.request_timers import RequestTimer, RequestTimers
+from bft.consensus.liveness.request_timers import RequestTimers
 from bft.consensus.ports import BatchOutcomes, Disposition, Executor, Upgrade
 from bft.consensus.recovery.state_transfer import StateReplacement
 from bft.consensus.replies import send_replies, send_reply
@@ -224,13 +224,6 @@ class PendingRequests:
             return reason
         return None if self.batcher.has_in_flight(request.message.client) else reason
 
-    def is_owed_promptly(self, timer: RequestTimer) -> bool:
-        """Return whether a correct primary has certainly treated a timed request as small and acceptable.
-
-        If its session has opened or closed since the relay, the primary may have seen that first.
-        """
-        return timer.estimate.is_small and timer.estimate.tenant == self._executor.tenant_of(timer.request.message)
-
     def on_throttled(self, tenants: frozenset[Tenant]) -> None:
         self._throttled.clear()
         self._throttled.update(tenants)
@@ -367,14 +360,16 @@ class PendingRequests:
                     pool.remove(pending.id)
         self._begin_anew()
 
-    def enter_view(self) -> None:
+    def enter_view(self, *, keeps_upgrade: bool) -> None:
         """Reset the requests for a new view, in which none is proposed yet and each gets its full timeout again.
 
-        A pending upgrade is dropped, and its administrator has to repeat the command.  If too few replicas know the
-        next version, no primary can commit the command, so keeping it would cause endless view changes.
+        Unless the view change was planned, a pending upgrade is dropped, and its administrator has to repeat the
+        command.  If too few replicas know the next version, no primary can commit the command, so keeping it would
+        cause endless view changes.
         """
-        for pool in self._pools:
-            for pending in pool:
-                if self._executor.upgrade_in(pending.request.message) is not None:
-                    pool.remove(pending.id)
+        if not keeps_upgrade:
+            for pool in self._pools:
+                for pending in pool:
+                    if self._executor.upgrade_in(pending.request.message) is not None:
+                        pool.remove(pending.id)
         self._begin_anew()

@@ -42,20 +42,28 @@ class Suspicion:
         return self._lengthened(self._context.parameters.request_timeout_ns)
 
     @property
+    def view_change_timeout_ns(self) -> int:
+        return self._lengthened(self._context.parameters.view_change_timeout_ns)
+
+    @property
     def are_timeouts_doubled(self) -> bool:
         return self._doublings > 0
 
     def _lengthened(self, agreed_ns: int) -> int:
         return max(agreed_ns, self._context.parameters.timeout_min_ns) << self._doublings
 
-    def leave_view(self) -> None:
+    def leave_view(self, *, is_agreed: bool) -> None:
         """Prepare to leave the current view, doubling the timeouts if it has failed.
 
         A view has failed if it never began, or if it never worked well and a request is overdue.  An idle view that
         ends has not failed.  Replicas time out at different moments, so a request is treated as overdue after half of
         its time.
+
+        ``is_agreed`` means that the replica complains about the view.  That is no sign that the timeouts are too short,
+        and the ration of `Terms` leaves them enough views in which to expire.
         """
-        if not self._current.active or (self._has_waited(part=2) and not self._was_calm):
+        has_failed = not self._current.active or (self._has_waited(part=2) and not self._was_calm)
+        if has_failed and (self.timed_out or not is_agreed):
             self._doublings = min(self._doublings + 1, self._context.parameters.timeout_doublings_max)
         self._new_view_due_ns = self.timed_out = None
 
@@ -99,8 +107,7 @@ class Suspicion:
         It must not start any earlier, because peers may still be waiting for a request in the old view.
         """
         if self._new_view_due_ns is None and not self._context.recovering:
-            timeout_ns = self._lengthened(self._context.parameters.view_change_timeout_ns)
-            self._new_view_due_ns = self._context.now_ns + timeout_ns
+            self._new_view_due_ns = self._context.now_ns + self.view_change_timeout_ns
             self._was_paused = False
 
     @property

@@ -77,15 +77,6 @@ class Batcher:
         return bool(self._relays)
 
     @property
-    def proposed_relays(self) -> dict[Digest, Tenant | None]:
-        """The tenant of each small relayed request that is in flight."""
-        return {
-            digest: relay.estimate.tenant
-            for digest, relay in self._relays.items()
-            if relay.estimate.is_small and relay.request.message.id in self._in_flight
-        }
-
-    @property
     def relayed_bytes(self) -> int:
         """The total memory footprint of the relayed requests."""
         return self._relayed_bytes.total()

@@ -39,7 +39,9 @@ def participation_of(observations: Sequence[Observation], parameters: Parameters
     obstacles = {status.id: status.obstacle for status in statuses}
     convicted = {proof.accused for o in observations for proof in o.proofs}
     broken = _broken_pairs(statuses, parameters)
-    views = Counter(status.view for status in statuses if status.active and not status.recovery_state)
+    # A planned view change is no obstacle.
+    working = [status for status in statuses if status.active or status.obstacle is None]
+    views = Counter(status.view for status in working if not status.recovery_state)
     view = max(views, key=lambda each: (views[each], each), default=None)
 
     prevented = {replica for replica, obstacle in obstacles.items() if obstacle and obstacle.prevents_ordering}

@@ -10,7 +10,6 @@ from itertools import combinations
 from typing import Final
 
 from bft.common.config.status import ReportedStatus
-from bft.consensus.liveness.slow_primary import REPORTED
 from bft.ops.status.finding import Finding, Kind, quoted
 from bft.protocol.quorum import Quorums
 
@@ -19,7 +18,7 @@ _SLOW_ROUND_TRIP_MS: Final = 200
 _STARVED_PERCENT: Final = 60
 _THROTTLED_PERCENT: Final = 20
 _LOOP_LAG_MS: Final = 250
-_SLOW_PRIMARY_SHARE: Final = 0.6  # of the tolerated turn-around; BftSlowPrimary in alerts.yml has the same limit
+_ALL_PATIENCE_PERCENT: Final = 100
 _OR_WAIT_LONGER: Final = "or raise the timeouts with `bft settings set` to avoid view changes"
 
 
@@ -29,18 +28,16 @@ def causes_of_slowness(statuses: Sequence[ReportedStatus], quorums: Quorums) -> 
 
 
 def slow_primary_notes(statuses: Sequence[ReportedStatus], primary: int | None, quorums: Quorums) -> list[str]:
-    """Return a note if f + 1 backups find that the primary uses up most of the delay that they tolerate."""
+    """Return a note if f + 1 backups have lost so much time under the primary that they want to replace it."""
     reports = [status.turn_around for status in statuses if status.turn_around and status.primary == primary]
-    slow = [
-        each for each in reports if each.requests >= REPORTED and each.mean_us > _SLOW_PRIMARY_SHARE * each.tolerated_us
-    ]
+    slow = [each for each in reports if each.lost_percent >= _ALL_PATIENCE_PERCENT]
     if len(slow) < quorums.weak:
         return []
     mean_ms = quorums.vouched([each.mean_us for each in reports]) // 1000
     tolerated_ms = quorums.vouched([each.tolerated_us for each in reports]) // 1000
     note = (
-        f"the primary, replica {primary}, takes {mean_ms} ms to propose a request, and the backups tolerate "
-        f"{tolerated_ms} ms; if that lasts, restart it so that another replica leads"
+        f"requests wait {mean_ms} ms under the primary, replica {primary}, and the backups tolerate {tolerated_ms} ms; "
+        "they will replace it within seconds"
     )
     return [note]
 

@@ -31,6 +31,7 @@ _COUNTERS: Final = {
     "executed_batches": "Executed batches",
     "queries": "Queries answered",
     "view_changes": "View changes started",
+    "view_change_seconds": "Time spent in view changes",
     "rounds": "Rounds of the event loop that ran the core",
     "frames": "Frames that were authenticated or refused",
     "redundant_votes": "Votes that arrived after the quorum was complete and were not verified",
@@ -242,10 +243,10 @@ class StatusCollector(Collector):
         yield round_trips
         measured = status.turn_around or TurnAroundStatus()
         yield GaugeMetricFamily(
-            "bft_primary_turn_around_seconds", "Recent time from a relay to its proposal", value=measured.mean_us / 1e6
+            "bft_primary_turn_around_seconds", "Mean wait of a request in this term", value=measured.mean_us / 1e6
         )
         yield GaugeMetricFamily(
-            "bft_primary_tolerated_seconds", "Turn-around that this backup tolerates", value=measured.tolerated_us / 1e6
+            "bft_primary_tolerated_seconds", "Wait that this backup tolerates", value=measured.tolerated_us / 1e6
         )
         yield GaugeMetricFamily(
             "bft_primary_lost_time_ratio",

@@ -81,6 +81,33 @@ class Observations:
         self.transfer: Final = TransferProgress()
         self.view_events: Final[deque[ViewEvent]] = deque(maxlen=VIEW_EVENTS_MAX)
         self.evidence_times: Final[dict[ReplicaId, float]] = {}  # in seconds since 1970, by accused replica
+        self._changing_since_ns: int | None = None  # monotonic; None in normal operation
+        self._changed_ns = 0  # the time spent in the view changes that have ended
+        self._cause = fx.ViewChangeCause.JOINED  # of the view change in progress
+
+    @property
+    def view_change_s(self) -> float:
+        """The time that the replica has spent in view changes, including one in progress."""
+        since_ns = self._changing_since_ns
+        return (self._changed_ns + (0 if since_ns is None else time.monotonic_ns() - since_ns)) / 1e9
+
+    def _on_view_change_started(self, view: View, cause: fx.ViewChangeCause) -> None:
+        self.counters.view_changes += 1
+        self.counters.view_change_causes[cause.label] += 1
+        self.view_events.append(ViewEvent(time.time(), view, is_entered=False))
+        if self._changing_since_ns is None:
+            self._changing_since_ns = time.monotonic_ns()
+            self._cause = cause
+        log = _log.warning if cause.is_failure else _log.debug
+        log("view change started", view=view, cause=str(cause))
+
+    def _on_view_entered(self, view: View, primary: ReplicaId) -> None:
+        took_ns = 0 if self._changing_since_ns is None else time.monotonic_ns() - self._changing_since_ns
+        self.view_events.append(ViewEvent(time.time(), view, is_entered=True))
+        _log.info("view entered", view=view, primary=primary, cause=str(self._cause), took_ms=took_ns // 1_000_000)
+        self._changed_ns += took_ns
+        self._changing_since_ns = None
+        self._cause = fx.ViewChangeCause.JOINED
 
     def note(self, effect: Effect, *, in_view: View) -> None:  # noqa: C901, PLR0912 - one case an effect
         """Count and log an effect of the core.  Raises DivergedError if a wrong state cannot be replaced."""
@@ -99,15 +126,12 @@ class Observations:
                 _log.debug("stable checkpoint", seq=seq, root=root.hex())
             case fx.Complained(view, cause):
                 counters.complaints[cause.label] += 1
-                _log.warning("complained about the primary", view=view, cause=str(cause))
+                log = _log.warning if cause.is_failure else _log.debug
+                log("complained about the primary", view=view, cause=str(cause))
             case fx.ViewChangeStarted(view, cause):
-                counters.view_changes += 1
-                counters.view_change_causes[cause.label] += 1
-                self.view_events.append(ViewEvent(time.time(), view, is_entered=False))
-                _log.warning("view change started", view=view, cause=str(cause))
+                self._on_view_change_started(view, cause)
             case fx.ViewEntered(view, primary):
-                self.view_events.append(ViewEvent(time.time(), view, is_entered=True))
-                _log.info("view entered", view=view, primary=primary)
+                self._on_view_entered(view, primary)
             case fx.EvidenceFound(evidence):
                 self.evidence_times[evidence.accused] = time.time()
                 kind = type(evidence.first.message).__name__

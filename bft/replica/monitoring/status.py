@@ -250,6 +250,7 @@ class StatusReport:
             executed_batches=counters.executed_batches,
             queries=rounds.answers.queries,
             view_changes=counters.view_changes,
+            view_change_seconds=round(self.observations.view_change_s, 3),
             view_change_causes=dict(counters.view_change_causes),
             complaints=dict(counters.complaints),
             complaint=None if core.complaint is None else core.complaint.label,
@@ -312,7 +313,7 @@ class StatusReport:
         )
 
     def _turn_around(self) -> TurnAroundStatus | None:
-        measured = self.core.turn_around(time.monotonic_ns())
+        measured = self.core.turn_around()
         if measured is None:
             return None
         return TurnAroundStatus(

@@ -73,7 +73,6 @@ class Frame(Struct, frozen=True, gc=False):
     type: int
     body: bytes
     arrived_ns: int  # monotonic, minus the account's `charged_ns` at that time, to exclude delays caused by the sender
-    receiving_ns: int  # from the first byte to the last
 
 
 class Account:
@@ -109,7 +108,6 @@ class AccountedConnection:
         self._reserved_bytes = 0  # the part of INCOMING that is reserved for the unfinished frame
         self.unsent_bytes = 0  # the part of OUTGOING that is buffered in the transport
         self.readable_ns = 0  # monotonic: when the unread bytes started to wait
-        self._frame_began_ns: int | None = None  # monotonic: when the unfinished frame started to arrive
         self.is_answering = False  # whether the last turn answered a waiting question
 
     def reserve(self) -> bool:
@@ -135,16 +133,12 @@ class AccountedConnection:
         unfinished = self.transport.unfinished_bytes
         if not frames and unfinished == self._reserved_bytes > 0:
             return False
-        began_ns = self._frame_began_ns
-        self._frame_began_ns = arrived_ns if unfinished else None
-        receiving_ns = 0 if began_ns is None else arrived_ns - began_ns
         arrived_ns -= self.account.charged_ns
         size = -self._reserved_bytes  # the completed frames replace the reservation
         self._reserved_bytes = 0
         for kind, body in frames:
-            self.frames.append(Frame(kind, body, arrived_ns, receiving_ns))
+            self.frames.append(Frame(kind, body, arrived_ns))
             size += len(body) + _FRAME_BYTES
-            receiving_ns = 0
         self._accounts.add(self, INCOMING, size)
         return bool(frames)
 

@@ -51,7 +51,6 @@ from bft_crypto.certificates import Role
 
 _QUESTION_BYTES: Final = 512  # the memory of a waiting question, excluding its operations
 _OPERATION_BYTES: Final = 48
-_ASKED_OF_OTHERS_TOO: Final = (Query, Prove, AskReceipt, AskEventReceipt)
 
 
 class Answers:
@@ -71,7 +70,6 @@ class Answers:
         journal: JournalKeeper,
         process: Process,
         post: Callable[[Event], None],
-        sheds: Callable[[AccountedConnection], bool],
     ) -> None:
         self._core = core
         self._state = state
@@ -82,7 +80,6 @@ class Answers:
         self._receipts = Receipts(core, state, journal, Limits.of(parameters))
         self._process = process
         self._post = post
-        self._sheds = sheds  # see `shedding`
         # The waiting queries, each with the batch that it waits for.
         self.waiting: Final[dict[AccountedConnection, deque[tuple[Seq, Query]]]] = {}
         self.watches: Final = Watches(core, state, accounts=accounts, outgoing=outgoing)
@@ -92,8 +89,6 @@ class Answers:
     # --- new questions
 
     def on_question(self, connection: AccountedConnection, question: Question, now: Instant) -> None:
-        if isinstance(question, _ASKED_OF_OTHERS_TOO) and self._sheds(connection):
-            return
         self.queries += 1
         self._answer(connection, question, now)
 
@@ -102,7 +97,7 @@ class Answers:
             case Query() if self._core.readable:  # otherwise the client asks other replicas
                 self._on_query(connection, question)
             case Watch():
-                self.watches.on_watch(connection, question, now.monotonic_ns, may_poll=not self._sheds(connection))
+                self.watches.on_watch(connection, question, now.monotonic_ns)
             case Prove(nonce, key):
                 self._outgoing.answer(connection, ProofAnswer(nonce, self._proof(connection, key)))
             case AskReceipt() | AskEventReceipt():
@@ -198,13 +193,13 @@ class Answers:
             return False
         _, query = waiting.popleft()
         self._accounts.add(connection, WAITING, -_size(query.operations))
-        if self._core.readable and not self._sheds(connection):
+        if self._core.readable:
             self._answer_query(connection, query)
         return True
 
     def answer_watch(self, connection: AccountedConnection) -> bool:
         """Serve the connection's next due watch.  Returns False if none is due, or if its watches have to wait."""
-        return not self._sheds(connection) and self.watches.answer_due(connection)
+        return self.watches.answer_due(connection)
 
     # --- reading the state
 

@@ -159,7 +159,7 @@ class Gate:
         if message is None:
             self.redundant += 1
             return None
-        return Received(sender, message, frame.arrived_ns + connection.account.charged_ns, frame.receiving_ns)
+        return Received(sender, message)
 
     def _open_client(self, connection: AccountedConnection, frame: Frame) -> ClientRequest | Question:
         if frame.type == MessageType.REQUEST:

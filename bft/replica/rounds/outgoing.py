@@ -7,7 +7,6 @@ order of the core's effects, and are charged to their receiver's account from th
 
 from collections import Counter, deque
 from collections.abc import Collection, Iterable
-from statistics import median_high
 from typing import Final
 
 from msgspec import Struct, field
@@ -22,7 +21,6 @@ from bft.replica.rounds.ports import Ports
 
 SYNCS_MAX: Final = 4  # if more writes wait for the disk, the core waits too
 LATE_BYTES_MAX: Final = 4 << 20  # the memory for late records that have not been written yet
-_SYNCS_MEASURED: Final = 16
 _RECORD_BYTES: Final = 16 << 10  # the memory of a record, excluding any batch in it
 _LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of many replies stays bounded
 # A connection with more unsent bytes gets no reply, so that one stuck process cannot use up its tenant's whole limit.
@@ -36,7 +34,6 @@ class _Held(Struct):
     frames: list[tuple[AccountedConnection, bytes]] = field(default_factory=list)
     executed: Seq = 0  # the last batch that the round executed; 0: none
     awaited: int = 0  # the number of the WAL write after which the frames may be sent
-    since_ns: int = 0  # monotonic: when that write began
 
 
 class Outgoing:
@@ -46,7 +43,6 @@ class Outgoing:
         self._connections = connections
         self._accounts = connections.accounts
         self._disk = ports.disk
-        self._clock = ports.clock
         self._encode = ports.encode
         self._process = ports.process
         self._records: list[Record] = []  # unwritten and in order, so that a COMMIT on disk has its batch on disk
@@ -57,7 +53,6 @@ class Outgoing:
         self._present = _Held()
         self._waiting: deque[_Held] = deque()
         self._written = self._synced = 0  # numbers of writes to the WAL
-        self._syncs_ns: deque[int] = deque(maxlen=_SYNCS_MEASURED)
         self._unflushed: dict[AccountedConnection, None] = {}
         self.encoded_bytes = 0  # the size of all frames so far
         self.dropped: Counter[ReplicaId] = Counter()  # frames for a peer that is away, does not read, or is too old
@@ -69,11 +64,6 @@ class Outgoing:
     def is_full(self) -> bool:
         """Whether so many writes are waiting for the disk that no further round may run."""
         return self._written - self._synced > SYNCS_MAX
-
-    @property
-    def sync_ns(self) -> int:
-        """How long a round's messages have usually waited for the disk."""
-        return median_high(self._syncs_ns or [0])
 
     # --- the current round
 
@@ -174,7 +164,6 @@ class Outgoing:
             self._is_urgent = False
             self._is_quiet = False
             held.awaited = self._written + 1
-            held.since_ns = self._clock.monotonic_ns()
             self._waiting.append(held)
             self._write(is_idle=is_idle)
         elif held.frames or held.executed:
@@ -220,9 +209,7 @@ class Outgoing:
         was_full = self.is_full
         self._synced = max(self._synced, number)
         while self._waiting and self._waiting[0].awaited <= self._synced:
-            held = self._waiting.popleft()
-            self._syncs_ns.append(self._clock.monotonic_ns() - held.since_ns)
-            self._release(held)
+            self._release(self._waiting.popleft())
         self.flush()
         if was_full:
             self._process.wake()

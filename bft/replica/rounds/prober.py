@@ -11,7 +11,6 @@ An echo also shows which connection comes from the process that this replica has
 """
 
 from collections import deque
-from statistics import median_low
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -19,14 +18,12 @@ from bft.common.codec import Probe
 from bft.common.net.clock import Clock
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS
-from bft.protocol.quorum import Quorums
 from bft.protocol.voting import ClockLead
 from bft.replica.rounds.accounts import OUTGOING, AccountedConnection
 from bft.replica.rounds.connections import Connections
 from bft.replica.rounds.outgoing import Outgoing
 
 PROBE_INTERVAL_NS: Final = 500 * MS
-_MEASURED: Final = 5  # round trips to each peer
 _STAMPS: Final = 64  # an echo counts only if it matches one of this many recent probes to the peer
 
 
@@ -57,7 +54,6 @@ class Prober:
         self._outgoing: Final = outgoing
         self._clock: Final = clock
         self._links: Final = {peer: _Link() for peer in connections.accounts.peers}
-        self._round_trips_ns: dict[ReplicaId, deque[int]] = {}
 
     def send(self, *, votes: bool) -> None:
         """Probe each peer, without waiting for a round or for the disk."""
@@ -97,7 +93,6 @@ class Prober:
         round_trip_ns = None
         if probe.echo_ns in link.stamps_ns:
             round_trip_ns = max(0, now_ns - probe.echo_ns - probe.held_ns)
-            self._round_trips_ns.setdefault(sender, deque(maxlen=_MEASURED)).append(round_trip_ns)
             if probe.echo_ns > link.echoed_ns:  # a snapshot of the peer's memory can contain an earlier stamp
                 link.echoed_ns = probe.echo_ns
                 self._connections.on_echo(sender, connection, probe.echo_ns)
@@ -112,11 +107,6 @@ class Prober:
             if heard := self._links[peer].heard.get(connection):
                 latest[peer] = heard
         return latest
-
-    def round_trip_ns(self, quorums: Quorums) -> int:
-        """Return the usual round trip to the (f + 1)-th farthest peer, which f liars cannot inflate; 0 if unknown."""
-        usual_ns = [median_low(recent_ns) for recent_ns in self._round_trips_ns.values()]
-        return quorums.vouched(usual_ns) if len(usual_ns) >= quorums.weak else 0
 
     def clock_leads(self) -> list[ClockLead]:
         """Return how far the peers' wall clocks are ahead.  A step of the local clock shows immediately."""

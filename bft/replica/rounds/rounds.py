@@ -17,7 +17,6 @@ from bft.common.codec import FrameMessage, Limits, MessageType
 from bft.consensus import effects as fx
 from bft.consensus.effects import Effect, Record
 from bft.consensus.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
-from bft.consensus.liveness.slow_primary import Round
 from bft.consensus.replica import Replica
 from bft.consensus.scheduling.cost import UNIT_NS, Tenant
 from bft.consensus.timers import earliest
@@ -42,8 +41,7 @@ from bft.replica.rounds.prober import Prober
 from bft.replica.rounds.readiness import Readiness
 from bft.replica.rounds.release_statements import ReleaseStatements
 from bft.replica.rounds.saves import Saves
-from bft.replica.rounds.shedding import LARGE_BYTES
-from bft.replica.rounds.turns import ASKED, USEFUL, WASTED, WATCHED, Turns, Work
+from bft.replica.rounds.turns import ASKED, USEFUL, WATCHED, Turns, Work
 
 SWEEP_NS: Final = 250 * MS  # the interval for checking the watches' progress and retrying blocked connections
 # These are served even while it is unknown which clients are admitted.
@@ -103,15 +101,13 @@ class Rounds:
             journal=self.journal,
             process=ports.process,
             post=self.post,
-            sheds=self._sheds_reads,
         )
         self.readiness: Final = Readiness(core, executor, self.outgoing, ports.process, self.post)
         self._release_statements = ReleaseStatements(
             core, executor, self.outgoing, ports.process, self.readiness.submit
         )
         self._turns = Turns(core, self.accounts, self.shares, self.outgoing, ports.clock, self)
-        self._shedding = self._turns.shedding
-        self.interruptions: Final = Interruptions(core.note_round)
+        self.interruptions: Final = Interruptions()
 
     # --- start and stop
 
@@ -203,19 +199,15 @@ class Rounds:
             return self.saves.commit_if_due(self._clock.monotonic_ns())  # the disk wakes the process
         self.count += 1
         self._now = self._read_clock()
-        self._note_relays()
         began_ns = self._now.monotonic_ns
-        tenants_began_ns = self._turns.serve(began_ns)
+        self._turns.serve(began_ns)
         self._now = self._read_clock()  # the last frame may have caused a long execution
-        self._core.note_round(Round(began_ns, tenants_began_ns, self._now.monotonic_ns))
         self._settle()
-        timeout_ns = self._executor.parameters.request_timeout_ns
-        self._shedding.end_round(self._now.monotonic_ns, timeout_ns, is_primary=self._core.id == self._core.primary)
         if self._upkeep_ns <= self._now.monotonic_ns:
             self._keep_up()
         self._submit()
         ended_ns = self._clock.monotonic_ns()
-        self.interruptions.on_round(began_ns, ended_ns, self._core.proposed_relays, timeout_ns)
+        self.interruptions.note_work(began_ns, ended_ns)
         return self._plan_next(ended_ns)
 
     def _keep_up(self) -> None:
@@ -251,14 +243,10 @@ class Rounds:
             self._gather(None, effects)
         due_ns = core.next_deadline_ns
         if due_ns is not None and due_ns <= began_ns:
-            tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns), self._round_trip_ns())
+            tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns))
             self._gather(tick, core.step(tick, self._read_clock()))
             self.outgoing.on_tick()
             self._upkeep_ns = 0
-
-    def _round_trip_ns(self) -> int:
-        network_ns = self.prober.round_trip_ns(self._core.quorums)
-        return network_ns + self.outgoing.sync_ns if network_ns else 0
 
     def _submit(self) -> None:
         self._state.calls.require_intact()
@@ -297,21 +285,6 @@ class Rounds:
         if is_unknown and frame.type not in NEED_NO_STATE:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
             return ASKED
-        if frame.type == _REQUEST and len(frame.body) >= LARGE_BYTES and connection.account.replica is None:
-            return self._on_large_request(connection, frame)
-        return self._handle(connection, frame)
-
-    def _on_large_request(self, connection: AccountedConnection, frame: Frame) -> Work:
-        tenant = connection.account.name
-        if self._shedding.ignores_large_requests(tenant, self._now.monotonic_ns):
-            return ASKED
-        work = self._handle(connection, frame)
-        # A tenant with that much pending is merely overloading the cluster, and the backups see its large batches.
-        if work is not USEFUL and self._core.pending_bytes(tenant) < len(frame.body):
-            self._shedding.on_wasted_large_request(tenant, self._now.monotonic_ns)
-        return work
-
-    def _handle(self, connection: AccountedConnection, frame: Frame) -> Work:
         opened = self.gate.open(connection, frame)
         if opened is None:
             return ASKED
@@ -319,7 +292,7 @@ class Rounds:
             is_copy = self._core.is_pending(opened.request.message)
             effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)
-            return WASTED if effects or is_copy else USEFUL  # an effect is a refusal, or a repeated result
+            return ASKED if effects or is_copy else USEFUL  # an effect is a refusal, or a repeated result
         if frame.type not in _FREQUENT:
             self._upkeep_ns = 0
         if isinstance(opened, Received):
@@ -339,8 +312,6 @@ class Rounds:
             return ASKED
         effects = self._core.absorb(received, self._now)
         self._gather(received, effects)
-        if frame_type == _REQUEST:
-            self._note_relays()
         return ASKED if _PROGRESS.isdisjoint(map(type, effects)) else USEFUL
 
     def _took_statement(self, received: Received) -> bool:
@@ -359,20 +330,6 @@ class Rounds:
         if connection.is_open and self.answers.answer_query(connection):
             return ASKED
         return WATCHED if connection.is_open and self.answers.answer_watch(connection) else None
-
-    # --- work that makes the primary look slow
-
-    def _note_relays(self) -> None:
-        if self._core.has_relays:
-            self._shedding.on_relay()
-
-    def _sheds_reads(self, connection: AccountedConnection) -> bool:
-        """Return whether to leave a client's reads to the backups, which requires that a quorum of them can answer."""
-        if not self._shedding.sheds(connection.account.name):
-            return False
-        recovering = {peer for peer, heard in self.prober.heard.items() if not heard.probe.votes}
-        answering = sum(map(self.connections.is_connected, self.accounts.peers.keys() - recovering))
-        return answering >= self._core.quorums.quorum
 
     # --- effects
 

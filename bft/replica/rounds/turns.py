@@ -16,7 +16,6 @@ from bft.protocol.parameters import MS, SECOND
 from bft.replica.rounds.accounts import OUTGOING, WAITING, Account, AccountedConnection, Accounts, Frame
 from bft.replica.rounds.fair_share import FairShare
 from bft.replica.rounds.outgoing import Outgoing
-from bft.replica.rounds.shedding import Shedding
 
 PEER_NS: Final = 2 * MS  # a peer's budget in a round; the last turn may exceed a budget
 TENANTS_NS: Final = 10 * MS  # for all tenants together: long enough for a burst of requests to become one batch
@@ -34,12 +33,11 @@ class Work(Enum):
     """The kind of work that was done in a turn."""
 
     USEFUL = auto()  # accepted a new request, or handled a peer's message that advanced the protocol
-    WASTED = auto()  # opened a client's request that was refused or already known
     ASKED = auto()  # anything else that the party asked for just now
     WATCHED = auto()  # polled a watch, or reported the watches' progress
 
 
-USEFUL, WASTED, ASKED, WATCHED = Work
+USEFUL, ASKED, WATCHED = Work
 
 
 class Handler(Protocol):
@@ -64,20 +62,17 @@ class Turns:
         self._outgoing = outgoing
         self._clock = clock
         self._handler = handler
-        self.shedding: Final = Shedding()
         self._now_ns = 0  # the latest reading of the monotonic clock
         self._tenants_served_ns = 0  # when the tenants' last turn ended
         self._tenants_active_ns = -_IDLE_NS  # when their last turn that handled more than a HEARTBEAT ended
 
-    def serve(self, now_ns: int) -> int:
-        """Run the turns of one round, and return when those of the tenants began."""
+    def serve(self, now_ns: int) -> None:
+        """Run the turns of one round."""
         self._now_ns = now_ns
         if self._accounts.ready_peers:
             self._serve_peers()
-        tenants_began_ns = self._now_ns
         if self._accounts.ready_tenants:
             self._serve_tenants()
-        return tenants_began_ns
 
     @property
     def due_ns(self) -> int | None:
@@ -172,23 +167,17 @@ class Turns:
                 continue
             ready.move_to_end(account)
             encoded_bytes = self._outgoing.encoded_bytes
-            turn_began_ns = self._now_ns
             work = self._tenant_turn(_next_connection(account))
             before_ns = cpu_ns
             cpu_ns = clock.thread_time_ns()
             self._now_ns = clock.monotonic_ns()
             took_ns = cpu_ns - before_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
             account.charged_ns += took_ns
-            shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (USEFUL, WASTED, ASKED))
+            shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (USEFUL, ASKED))
             if work is not None:
                 self._tenants_active_ns = self._now_ns
-            # `ANSWERING_NS` already limits short reads, and shedding them would cost honest tenants throughput.
-            if work is WASTED or (work in (ASKED, WATCHED) and took_ns > ANSWERING_NS):
-                self.shedding.on_unordered_work(account.name, self._now_ns - turn_began_ns)
             if work is not USEFUL:
                 answering_ns -= took_ns
-            if work is WASTED and self._now_ns >= began_ns + owed_ns and self.shedding.sheds(account.name):
-                continue
             if account.ready and shares.throttled_until_ns(account.name) <= self._now_ns:
                 runnable.append(account)
         self._tenants_served_ns = self._now_ns

@@ -94,10 +94,10 @@ class Watches:
 
     # --- in the connection's turns
 
-    def on_watch(self, connection: AccountedConnection, watch: Watch, now_ns: int, *, may_poll: bool = True) -> None:
+    def on_watch(self, connection: AccountedConnection, watch: Watch, now_ns: int) -> None:
         """Register a watch, replacing the connection's previous watch with the same number.
 
-        If the state is not readable at the moment, or `may_poll` is false, the watch waits for `answer_due`.
+        If the state is not readable at the moment, the watch waits for `answer_due`.
         """
         watcher = self.watchers.get(connection) or self.watchers.setdefault(connection, _Watcher(now_ns + PROGRESS_NS))
         if replaced := watcher.watches.get(watch.watch):
@@ -105,7 +105,7 @@ class Watches:
         if not watch.operation:
             return
         watching = _Watching(watch, connection, self._core.last_prepared)
-        if self._core.readable and may_poll:
+        if self._core.readable:
             self._poll(watching, is_named=False)
         elif self._keep(watching):
             watcher.unnamed[watching] = watcher.due[watching] = None

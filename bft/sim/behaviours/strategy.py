@@ -52,6 +52,7 @@ class Strategy(Behaviour):
     duty: int = 100  # the percentage of each period during which it does all this
     period_ms: int = 1000
     padding: int = 0  # adds up to this many made-up requests of 4 kB to each batch, so that delay looks like load
+    honest_ms: int = 0  # behaves well for this long in each view
 
     def __post_init__(self) -> None:
         self._clients: list[ClientKey] = []  # those that are spared
@@ -60,8 +61,15 @@ class Strategy(Behaviour):
         self._passed: deque[RequestId] = deque(maxlen=_HELD_MAX)
         self._paused_until_ns = 0
         self._padding_numbers = count(1)
+        self._view = -1
+        self._view_since_ns = 0
 
     def _is_on(self, context: BehaviourContext) -> bool:
+        if context.view != self._view:
+            self._view = context.view
+            self._view_since_ns = context.now_ns
+        if context.now_ns < self._view_since_ns + self.honest_ms * MS:
+            return False
         period_ns = max(1, self.period_ms) * MS
         return 100 * (context.now_ns % period_ns) < self.duty * period_ns
 

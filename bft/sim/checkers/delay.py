@@ -1,6 +1,6 @@
 """Check the guarantees of a timely run.
 
-Request delay is bounded, no correct primary is deposed, and keys without a session consume few resources.  These
+Request delay is bounded, no correct primary times out, and keys without a session consume few resources.  These
 guarantees and their assumptions are described in docs/consensus.md.
 """
 
@@ -21,6 +21,7 @@ _SESSIONLESS_BYTES_MAX = 16 << 10
 _RELAYED_BYTES_MAX = 8 << 20  # for one faulty replica in one request timeout, a burst included
 # These causes may end a view even though its primary is correct.  The primary itself chooses the first three.
 # A replica that joins f + 1 others, or follows the primary, follows a correct replica whose own cause is checked.
+# `TermRules` checks that the complaints about a term stay within the ration.
 _NO_DEPOSITION = (
     ViewChangeCause.ALONE,
     ViewChangeCause.LOST_DISK,
@@ -28,6 +29,9 @@ _NO_DEPOSITION = (
     ViewChangeCause.PRIMARY_CRASHED,
     ViewChangeCause.JOINED,
     ViewChangeCause.PRIMARY_LEFT,
+    ViewChangeCause.TERM_OVER,
+    ViewChangeCause.SLOW_PRIMARY,
+    ViewChangeCause.OTHERS_COMPLAINED,
 )
 
 

@@ -1,47 +1,53 @@
 """Rank the catalogue's behaviours by the throughput that they leave, in the simulator at production settings.
 
-Every figure describes the first minute of an attack, so a single view change costs a few percent, and a lasting attack
-shows in full.  Simulating each minute to its end would take hours.  A run therefore stops once it is steady, and its
-steady stretch stands for the rest of the minute.  See docs/reference/behaviours.md for what that can miss.
+Every run is simulated to its end, because a primary's term makes no stretch of it typical.  See
+docs/reference/behaviours.md for what the figures can miss.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache
-from statistics import fmean, median
-from typing import Final, Literal, NamedTuple, TypeAlias
+from statistics import fmean
+from typing import Final, Literal, TypeAlias
 
 from bft.client.protocol.collector import AcceptedOutcome
 from bft.protocol.messages import ReplicaId, Request
-from bft.protocol.parameters import Parameters
+from bft.protocol.parameters import Parameters, Thresholds
+from bft.sim.attacks import RequestStream
 from bft.sim.behaviours.catalogue import CATALOGUE, MeasuredRole
 from bft.sim.behaviours.combinators import pull_trigger
 from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.clients.correct import SimulatedClient
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
-from bft.sim.simulation import Simulation, gc_disabled
+from bft.sim.simulation import Simulation
 
 Network: TypeAlias = Literal["lan", "wan"]
 Liars: TypeAlias = tuple[tuple[ReplicaId, str], ...]  # each with its behaviour
+HostileTenants: TypeAlias = Literal["", "look slow", "slow down"]
 
 CALLERS: Final = 3  # each has its own key, and waits for a reply before its next call
 LINK_DELAYS_NS: Final[dict[Network, int]] = {"lan": MS // 4, "wan": 20 * MS}  # the mean, one way
-ATTACK_NS: Final = 60 * SECOND
+SCREENED_S: Final = 30  # covers the first term of a faulty primary
 
-_WARM_UP_NS: Final = 3 * SECOND  # the replicas start and measure their round trips, and the callers open their sessions
-_TAKEOVER_NS: Final = 15 * SECOND  # for a liar that begins as a backup to become the primary
-_STEP_NS: Final = 2 * MS  # the resolution of the reported times, or 1% of the time if that is more
-_SETTLING_CALLS: Final = 2  # per caller, between a view change and the steady stretch
-_STEADY_CALLS: Final = 48  # the usual length of the steady stretch
-_PATIENT_CALLS: Final = 240  # its length after a stall, or if nobody has lied yet
-_SUSPECT_CALLS: Final = 150  # its length under a faulty primary that is slow, and so may yet be replaced
-_STALL: Final = 3  # times the caller's median latency
-_SLOW: Final = 2  # times the usual latency
+_WARM_UP_NS: Final = 3 * SECOND  # the replicas start, and the callers open their sessions
+_STEP_NS: Final = 10 * MS  # the resolution of the reported times
+_MEASURED_CALLS: Final = 600  # enough for a mean latency, and for the backups' sample
+_LONGEST_TERMS: Final = Thresholds(term_timeouts=320)
+# A LAN carries 500 calls a second, which would take hours to simulate.  While a correct primary leads it undisturbed,
+# the callers therefore call for only a part of each period, and the remainder counts at the latency of that part.
+_PERIOD_NS: Final = 400 * MS
+_CALLING_NS: Final = 30 * MS
+_UNDISTURBED_NS: Final = SECOND  # since the last view change
 
-# The settings to try instead of the defaults, strongest first if a defence has a limit.  Backups tolerate a clock that
+_STRIKE_NS: Final = 250 * MS
+_PROMPT: Final = RequestStream(to="all")
+_HIDDEN: Final = RequestStream(to="backups", count=2, size=50_000)  # relays are paced, so these wait long
+_EXPENSIVE: Final = RequestStream(to="primary", work=12 << 20)
+
+# The settings to try instead of the defaults.  Backups tolerate a clock that
 # is behind by 30 s.  For the longest delay that they tolerate, see `bft.sim.search.strategy_search`.
 _STRENGTHS: Final = {
     "slow_primary": ("percent=20",),
@@ -62,7 +68,7 @@ _ALSO_AS_BACKUP: Final = ("equivocate", "silent", "delay")
 
 @dataclass(frozen=True, slots=True)
 class Screened:
-    """The estimated effect of an attack during its first minute.  Times count from the start of the attack."""
+    """The effect of an attack during one run.  Times count from the start of the attack."""
 
     faults: tuple[str, ...]  # each as `--behaviour` accepts it
     replicas: int
@@ -81,6 +87,10 @@ class Attack:
     replicas: int
     liars: Liars = ()
     accomplices: Liars = ()  # they only cause the view change or the lag that the liars need
+    #: While a correct primary leads, two tenants take turns to wait long, or they have it execute expensive requests.
+    tenants: HostileTenants = ""
+    #: The terms are as long as in an old cluster, and the run begins when the correct primaries have handed over.
+    is_settled: bool = False
 
     @property
     def faults(self) -> tuple[str, ...]:
@@ -96,17 +106,8 @@ def screen(network: Network, on_progress: Callable[[str], None]) -> list[Screene
     rows = []
     for number, strengths in enumerate(groups, 1):
         on_progress(f"{network} {number}/{len(groups)}: {' '.join(strengths[0].faults)}")
-        rows.append(_worst(strengths, network))
+        rows.append(min([measure(attack, network) for attack in strengths], key=lambda row: row.share))
     return sorted(rows, key=lambda row: row.share)
-
-
-def _worst(strengths: Sequence[Attack], network: Network) -> Screened:
-    rows = []
-    for attack in strengths:
-        rows.append(measure(attack, network))
-        if rows[0].replaced_s is not None and rows[-1].replaced_s is None:
-            break  # this strength is just below the limit, so weaker ones do less harm
-    return min(rows, key=lambda row: row.share)
 
 
 def attacks() -> Iterator[list[Attack]]:
@@ -135,61 +136,40 @@ def _in_role(role: MeasuredRole, text: str) -> Attack:
             return Attack(7, ((1, text),), accomplices=((0, "drop_to"),))
 
 
-def measure(attack: Attack, network: Network, *, steady_ns: int = 0) -> Screened:
-    """Simulate one attack, and compare it with a cluster of the same size without a fault.
-
-    The run does not stop before it has been steady for `steady_ns`.
-    """
-    with gc_disabled():
-        trial = _Trial(attack, network)
-        minute = trial.estimate(slow_ns=_SLOW * usual_latency_ms(attack.replicas, network) * MS, steady_ns=steady_ns)
-    return _row(attack, network, trial, minute)
-
-
-def measure_unless_replaced(attack: Attack, network: Network, *, calls: int) -> Screened | None:
-    """Simulate `calls` calls under a lying primary, or return None if it will not last for a minute."""
-    with gc_disabled():
-        trial = _Trial(attack, network)
-        minute = trial.estimate_while_leading(calls)
-    return None if minute is None else _row(attack, network, trial, minute)
-
-
-def usual_latency_ms(replicas: int, network: Network) -> float:
-    """Return the mean latency without a fault."""
-    return CALLERS * ATTACK_NS / _usual_calls(replicas, network) / MS
-
-
-def _row(attack: Attack, network: Network, trial: _Trial, minute: _Minute) -> Screened:
+def measure(attack: Attack, network: Network, *, seconds: int = SCREENED_S) -> Screened:
+    """Simulate one attack, and compare it with a cluster of the same size without a fault."""
+    trial = _Trial(attack, network)
+    trial.start()
+    trial.run_for(seconds * SECOND)
     return Screened(
         faults=attack.faults,
         replicas=attack.replicas,
-        lies=minute.lies,
+        lies=trial.lies,
         convicted_s=trial.convicted_s,
         replaced_s=trial.replaced_s,
-        share=minute.calls / _usual_calls(attack.replicas, network),
-        p99_ms=minute.p99_ns / MS,
+        share=trial.calls * usual_latency_ms(attack.replicas, network) / (CALLERS * seconds * 1000),
+        p99_ms=(trial.p99_ns or seconds * SECOND) / MS,
     )
 
 
+def tolerated_latency_ms(attack: Attack, network: Network) -> float | None:
+    """Return the mean latency under a liar in a short run, or None if the backups find that it loses time.
+
+    This only guides the search.  No published figure comes from it.
+    """
+    trial = _Trial(attack, network)
+    trial.start()
+    trial.run_calls(_MEASURED_CALLS // 2)
+    return trial.mean_ms if trial.is_tolerated else None
+
+
 @cache
-def _usual_calls(replicas: int, network: Network) -> float:
-    with gc_disabled():
-        return _Trial(Attack(replicas), network).estimate(slow_ns=ATTACK_NS).calls
-
-
-class _Minute(NamedTuple):
-    calls: float
-    lies: int
-    p99_ns: int
-
-
-class _Mark(NamedTuple):
-    """A trial's totals at one moment."""
-
-    elapsed_ns: int
-    calls: list[int]  # by caller
-    lies: int
-    lost: float  # see `_Trial._lost`
+def usual_latency_ms(replicas: int, network: Network) -> float:
+    """Return the mean latency without a fault."""
+    trial = _Trial(Attack(replicas), network)
+    trial.start()
+    trial.run_calls(_MEASURED_CALLS)
+    return trial.mean_ms
 
 
 class _Trial(Simulation):
@@ -202,163 +182,157 @@ class _Trial(Simulation):
                 n=attack.replicas,
                 timely=True,
                 request_timeout_ns=Parameters(n=attack.replicas).request_timeout_ns,
+                limits=(("thresholds", _LONGEST_TERMS),) if attack.is_settled else (),
                 clients=CALLERS,
                 requests=0,
                 operations=1,
                 in_flight=1,
                 delay_ns=LINK_DELAYS_NS[network],
                 measured_costs=True,
+                execution_ns_per_byte=5 if attack.tenants == "slow down" else 0,
                 round_events_max=128,
                 fault_phase_ns=_WARM_UP_NS,
                 byzantine=tuple((replica, f"{text}@signal") for replica, text in attack.accomplices + attack.liars),
+                tenants=((RequestStream(every_ms=10**9),),) * 2 if attack.tenants else (),
             )
         )
         self.convicted_s: float | None = None
         self.replaced_s: float | None = None
-        self._has_stalled = False
+        self._attack = attack
+        self._may_rest = network == "lan" and not attack.tenants
+        self._began_ns = self._changed_ns = _WARM_UP_NS
+        self._views: list[tuple[int, bool]] = []
+        self._latencies: list[tuple[int, float]] = []  # each with the number of calls that it stands for
+        self._resting: dict[SimulatedClient, int] = {}  # since when
         self._liars = {replica for replica, _ in attack.liars}
         self._counters = [
-            host.core.count_lies(lambda: self._elapsed_ns / SECOND)
+            host.core.count_lies(lambda: self._elapsed_s)
             for host in self.hosts
             if host.id in self._liars and isinstance(host.core, ByzantineReplica)
         ]
 
-    def estimate(self, *, slow_ns: float, steady_ns: int = 0) -> _Minute:
-        """Run until the attack is steady or the minute is over.  A mean latency above `slow_ns` counts as slow."""
-        self._start_attack()
-        views = self._views
-        changed = self._mark()
-        steady: _Mark | None = None
-        while self._elapsed_ns < ATTACK_NS:
-            self._step()
-            if self._views != views:
-                views = self._views
-                changed = self._mark()
-                steady = None
-            elif steady is None:
-                if min(map(len, self._latencies_since(changed))) >= _SETTLING_CALLS:
-                    steady = self._mark()
-            elif self._elapsed_ns - steady.elapsed_ns >= steady_ns and self._is_long_enough(steady, slow_ns):
-                if self._has_stalled or not self._contains_stall(steady):
-                    return self._extrapolate(steady)
-                self._has_stalled = True  # a new and longer stretch shows whether the stall recurs
-                steady = self._mark()
-        latencies = self._observed()
-        return _Minute(len(latencies), self._lies, _p99_ns(latencies))
+    # --- running
 
-    def estimate_while_leading(self, calls: int) -> _Minute | None:
-        """Wait until a liar leads, and run for `calls` calls.  Return None if it is replaced, or is going to be."""
-        self._start_attack()
-        while not self._is_led_by_liar and self._elapsed_ns < _TAKEOVER_NS:
-            self._step()
-        self._run_while_leading(self._mark(), calls // 5)  # the callers adapt to the attack
-        steady = self._mark()
-        self._run_while_leading(steady, calls)
-        if not self._is_led_by_liar or self._will_be_replaced(steady):
-            return None
-        self.replaced_s = None
-        return self._extrapolate(steady)
-
-    def _run_while_leading(self, since: _Mark, calls: int) -> None:
-        while self._is_led_by_liar:
-            by_caller = self._latencies_since(since)
-            if all(by_caller) and (sum(map(len, by_caller)) >= calls or self._elapsed_ns >= ATTACK_NS):
-                return
-            self._step()
-
-    def _step(self) -> None:
-        self.scheduler.run_until(self.scheduler.now_ns + max(_STEP_NS, self._elapsed_ns // 100))
-        self._note_defences()
-
-    @property
-    def _is_led_by_liar(self) -> bool:
-        return all(core.active and core.primary in self._liars for core in self._cores)
-
-    @property
-    def _lost(self) -> float:
-        """How close f + 1 correct backups are to a complaint about lost time, from 0 to 1."""
-        measured = [host.core.turn_around(host.monotonic_ns()) for host in self.correct if host.core is not None]
-        lost = sorted([each.lost_ns / each.lost_max_ns if each else 0 for each in measured])
-        return lost[-self._cores[0].quorums.weak]
-
-    def _will_be_replaced(self, steady: _Mark) -> bool:
-        """Return whether the lost time, growing as it has since `steady`, ends the view within the minute."""
-        growth = (self._lost - steady.lost) / (self._elapsed_ns - steady.elapsed_ns)
-        return self._lost + growth * (ATTACK_NS - self._elapsed_ns) >= 1
-
-    def _start_attack(self) -> None:
+    def start(self) -> None:
         self.watch(0)
         for host in self.hosts:
             if host.behaviour is not None:
                 pull_trigger(host.behaviour)
         for client in self.clients:
             client.request_once_more()
+        if self._attack.tenants:
+            self._strike()
+        while self._attack.is_settled and self._leader not in self._liars:
+            self.run_calls(_MEASURED_CALLS)
+            leader = self._leader
+            self.hosts[leader].transfer_leadership()
+            while self._leader == leader:
+                self.run_for(_STEP_NS)
+        self._began_ns = self.scheduler.now_ns
+        self._latencies.clear()
+        self.replaced_s = None
+
+    def run_calls(self, calls: int) -> None:
+        """Run until so many more calls have really been made."""
+        until = sum(client.accepted for client in self.clients) + calls
+        while sum(client.accepted for client in self.clients) < until:
+            self.run_for(_STEP_NS)
+
+    def run_for(self, duration_ns: int) -> None:
+        for _ in range(duration_ns // _STEP_NS):
+            self.scheduler.run_until(self.scheduler.now_ns + _STEP_NS)
+            self._note_defences()
+            if not self._is_resting_time:
+                self._wake_callers()
+
+    def _strike(self) -> None:
+        """Send the hostile tenants' next requests.  Each looks slow in every other view, so that it has a low par."""
+        view = max(core.view for core in self._cores)
+        for number, key in enumerate(self._adversary.keys):
+            stream = _PROMPT
+            if self.hosts[self._leader].correct and number == view % 2:
+                stream = _HIDDEN if self._attack.tenants == "look slow" else _EXPENSIVE
+            for addressed in self._adversary.burst(stream, key):
+                self._from_tenant(key, *addressed)
+        self.scheduler.after(_STRIKE_NS, self._strike)
+
+    # --- the callers
 
     def _on_accepted(self, client: SimulatedClient, request: Request, accepted: AcceptedOutcome) -> None:
         super()._on_accepted(client, request, accepted)
-        if self._elapsed_ns > 0:
-            self.scheduler.after(1, client.request_once_more)
+        if self.scheduler.now_ns > _WARM_UP_NS:
+            self.scheduler.after(1, self._call_again, client)
+
+    def _call_again(self, client: SimulatedClient) -> None:
+        self._latencies += [(latency_ns, 1) for latency_ns in client.latencies_ns]
+        client.latencies_ns.clear()
+        if self._is_resting_time:
+            self._resting[client] = self.scheduler.now_ns
+        else:
+            client.request_once_more()
 
     @property
-    def _elapsed_ns(self) -> int:
-        return self.scheduler.now_ns - _WARM_UP_NS
+    def _is_resting_time(self) -> bool:
+        now_ns = self.scheduler.now_ns
+        is_undisturbed = now_ns > self._changed_ns + _UNDISTURBED_NS and self.hosts[self._leader].correct
+        return self._may_rest and is_undisturbed and now_ns % _PERIOD_NS > _CALLING_NS
+
+    def _wake_callers(self) -> None:
+        if not self._resting:
+            return
+        recent_ns = [latency_ns for latency_ns, _ in self._latencies[-4 * CALLERS :]]
+        rested_ns = sum(self.scheduler.now_ns - since_ns for since_ns in self._resting.values())
+        self._latencies += [(latency_ns, rested_ns / sum(recent_ns)) for latency_ns in recent_ns]
+        for client in self._resting:
+            client.request_once_more()
+        self._resting.clear()
+
+    # --- the results
 
     @property
-    def _views(self) -> list[tuple[int, bool]]:
-        return [(core.view, core.active) for core in self._cores]
+    def _elapsed_s(self) -> float:
+        return (self.scheduler.now_ns - self._began_ns) / SECOND
 
     @property
-    def _lies(self) -> int:
-        return sum(counter.total for counter in self._counters)
-
-    def _mark(self) -> _Mark:
-        return _Mark(self._elapsed_ns, [client.accepted for client in self.clients], self._lies, self._lost)
-
-    def _latencies_since(self, mark: _Mark) -> list[list[int]]:
-        return [client.latencies_ns[calls:] for client, calls in zip(self.clients, mark.calls, strict=True)]
+    def _leader(self) -> ReplicaId:
+        return max(core.view for core in self._cores) % self.options.n
 
     def _note_defences(self) -> None:
         cores = self._cores
+        views = [(core.view, core.active) for core in cores]
+        if views != self._views:
+            self._views = views
+            self._changed_ns = self.scheduler.now_ns
         if self.convicted_s is None and self._liars <= {proof.accused for core in cores for proof in core.evidence}:
-            self.convicted_s = self._elapsed_ns / SECOND
+            self.convicted_s = self._elapsed_s
         if self.replaced_s is None and cores[0].view and self._has_correct_primary:
-            self.replaced_s = self._elapsed_ns / SECOND
+            self.replaced_s = self._elapsed_s
 
-    def _is_long_enough(self, steady: _Mark, slow_ns: float) -> bool:
-        """Return whether the stretch since `steady` can stand for the rest of the minute."""
-        by_caller = self._latencies_since(steady)
-        calls = sum(map(len, by_caller))
-        if calls < _STEADY_CALLS or not all(by_caller):
-            return False
-        if not self._has_correct_primary and max(map(fmean, by_caller)) > slow_ns:
-            return calls >= _SUSPECT_CALLS and not self._will_be_replaced(steady)
-        if self._has_stalled or not (self._lies or self._cores[0].view):
-            return calls >= _PATIENT_CALLS
-        return True
+    @property
+    def is_tolerated(self) -> bool:
+        """Whether a liar has led since the start, and at most f correct backups find that it loses time."""
+        measured = [core.turn_around() for core in self._cores]
+        losing = sum(each.mean_ns > each.tolerated_ns for each in measured if each)
+        return self.replaced_s is None and losing < self._cores[0].quorums.weak
 
-    def _contains_stall(self, steady: _Mark) -> bool:
-        return any(max(each) > _STALL * median(each) for each in self._latencies_since(steady))
+    @property
+    def lies(self) -> int:
+        return sum(counter.total for counter in self._counters)
 
-    def _observed(self) -> list[tuple[int, float]]:
-        """Return the latency of every finished call, each with a weight of 1."""
-        return [(latency_ns, 1) for client in self.clients for latency_ns in client.latencies_ns]
+    @property
+    def calls(self) -> float:
+        return sum(weight for _, weight in self._latencies)
 
-    def _extrapolate(self, steady: _Mark) -> _Minute:
-        """Fill the rest of the minute by repeating each caller's calls since `steady`."""
-        left_ns = ATTACK_NS - self._elapsed_ns
-        weighted = self._observed()
-        for latencies_ns in self._latencies_since(steady):
-            repeats = left_ns / sum(latencies_ns)
-            weighted += [(latency_ns, repeats) for latency_ns in latencies_ns]
-        further_lies = (self._lies - steady.lies) * left_ns // (self._elapsed_ns - steady.elapsed_ns)
-        return _Minute(sum(weight for _, weight in weighted), self._lies + further_lies, _p99_ns(weighted))
+    @property
+    def mean_ms(self) -> float:
+        return fmean(*zip(*self._latencies, strict=True)) / MS
 
-
-def _p99_ns(weighted: Sequence[tuple[int, float]]) -> int:
-    """Return the 99th percentile of weighted latencies, or the whole minute if no call finished."""
-    above = sum(weight for _, weight in weighted) / 100
-    for latency_ns, weight in sorted(weighted, reverse=True):
-        above -= weight
-        if above < 0:
-            return latency_ns
-    return ATTACK_NS
+    @property
+    def p99_ns(self) -> int | None:
+        """The 99th percentile of the latencies, or None if no call has finished."""
+        above = self.calls / 100
+        for latency_ns, weight in sorted(self._latencies, reverse=True):
+            above -= weight
+            if above < 0:
+                return latency_ns
+        return None

@@ -1,8 +1,7 @@
-"""Search for the faulty replicas that cost the most throughput and are not replaced within a minute.
+"""Search for the faulty replicas that cost the most throughput over five minutes.
 
-For each kind of attack, the search draws settings of the behaviour `strategy`, and bisects for the longest delay at
-which the faulty primary keeps its place.  It knows nothing about the backups' tolerance.  Short runs guide the search,
-and a longer one measures the worst strategy of each kind.
+For each kind of attack, the search draws settings of the behaviour `strategy`, and bisects for the longest delay that
+the backups tolerate.  Short runs guide the search, and the worst strategy of each kind is then simulated in full.
 """
 
 from __future__ import annotations
@@ -10,26 +9,26 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
-from typing import Final, NamedTuple
+from typing import Any, Final
 
 from bft.protocol.messages import ReplicaId
-from bft.sim.scheduler import MS
 from bft.sim.search.screening import (
     Attack,
+    HostileTenants,
     Liars,
     Network,
     Screened,
     measure,
-    measure_unless_replaced,
+    tolerated_latency_ms,
     usual_latency_ms,
 )
 
+ATTACK_S: Final = 300
+
 _DRAWS: Final = 2  # for each kind
 _BISECTIONS: Final = 5
-_SEARCH_CALLS: Final = 60
-_CONFIRMING_CALLS: Final = 360
-_STEADY_NS: Final = 700 * MS  # longer than a liar needs to provoke the next view change on a LAN
-_WEAKER: Final = 0.85  # the next delay to try if the longer run ends in a view change
+_TRIES: Final = 3  # of a full run, if the liar loses a term that it was expected to keep
+_WEAKER: Final = 0.85  # the delay of the next try
 _IN_LATENCIES: Final = ("ms", "unseen_ms", "period_ms")  # these settings are drawn as multiples of the usual latency
 
 
@@ -40,10 +39,13 @@ class Kind:
     name: str
     choices: Mapping[str, Sequence[float]] = field(default_factory=dict)
     replicas: int = 4
-    liars: tuple[ReplicaId, ...] = (0,)
+    liars: tuple[ReplicaId, ...] = (1,)
+    is_settled: bool = True  # see `Attack`
+    tenants: HostileTenants = ""
     accomplices: Liars = ()
     also: str = ""  # another behaviour of the liars
-    delay_max: int = 8  # in usual latencies; 0 if the liars do not try to stay in the lead
+    delay_ms: int = 0  # used instead of a search if `delay_max` is 0
+    delay_max: int = 2  # in usual latencies; 0 if the liars do not try to stay in the lead
 
     def draw(self, chance: Random, latency_ms: float) -> dict[str, int]:
         drawn = {name: chance.choice(values) for name, values in self.choices.items()}
@@ -54,28 +56,37 @@ class Kind:
         text = f"strategy({listed})" if listed else "strategy"
         if self.also:
             text += f"+{self.also}"
-        return Attack(self.replicas, tuple((liar, text) for liar in self.liars), self.accomplices)
+        liars = tuple((liar, text) for liar in self.liars)
+        return Attack(self.replicas, liars, self.accomplices, self.tenants, self.is_settled)
 
 
-_UNSEEN: Final = (0.5, 1, 2)
-# A backup that is always starved complains in the end.  The others then judge more strictly, which no short run shows.
-_STARVING: Final = {"mute": (1,), "rotate": (1, 4, 16)}
+def _in_new_cluster(name: str, choices: Mapping[str, Sequence[float]], **fields: Any) -> Kind:
+    """Return a kind whose liars do not mind being replaced."""
+    return Kind(name, choices, is_settled=False, delay_max=0, **fields)
+
+
+_UNSEEN: Final = (0.25, 0.4)
+_SLOWEST_MS: Final = 1200  # no request times out, although it may wait for an earlier one
 
 KINDS: Final = (
     Kind("steady delay"),
-    Kind("duty cycle", {"duty": (10, 25, 50, 75), "period_ms": (4, 8, 16)}, delay_max=32),
+    Kind("duty cycle", {"duty": (10, 25, 50), "period_ms": (8, 16)}, delay_max=16),
     Kind("victims", {"spared": (1, 2)}),
     Kind("small batches", {"batch": (1, 2)}),
-    Kind("replayed padding", also="replayed_requests(count=255)"),
+    Kind("padding", {"padding": (4, 16)}),
     Kind("prompt only if seen", {"unseen_ms": _UNSEEN}),
     Kind("serves only relays", {"unseen_ms": (100,)}),
-    Kind("inflated commit time", {"starved": (1,), **_STARVING}),
-    Kind("inflated and prompt only if seen", {"unseen_ms": _UNSEEN, "starved": (1,), **_STARVING}),
-    Kind("leading again", {"ms": (8,)}, replicas=7, liars=(1,), accomplices=((6, "strategy(usurp=1)"),), delay_max=0),
-    Kind("faulty backup", {"complain": (1,), "mute": (1,)}, liars=(3,), delay_max=0),
-    Kind("two faulty backups", {"complain": (1,), "mute": (1,)}, replicas=7, liars=(5, 6), delay_max=0),
-    Kind("two liars in turn", replicas=7, liars=(1,), accomplices=((0, "slow_primary(percent=40)"),)),
-    Kind("two liars together", {"starved": (2,), "mute": (1,), "rotate": (1,)}, replicas=7, liars=(0, 1)),
+    Kind("inflated par", {"mute": (1,), "unseen_ms": _UNSEEN}),
+    Kind("two liars, inflated par", {"mute": (1,), "unseen_ms": _UNSEEN}, replicas=7, liars=(2, 3)),
+    Kind("the first term", liars=(0,), is_settled=False, delay_max=32),
+    _in_new_cluster("a stall at the end of a term", {"honest_ms": (19_000,)}, delay_ms=_SLOWEST_MS, liars=(0,)),
+    _in_new_cluster("a backup that waits for its turn", {"mute": (1,), "complain": (1,)}, also="withhold_new_view"),
+    _in_new_cluster("tenants empty the ration", {}, delay_ms=_SLOWEST_MS, tenants="look slow"),
+    _in_new_cluster("tenants inflate the par", {"ms": (0.5, 1)}, tenants="slow down"),
+    _in_new_cluster(
+        "two liars, tenants empty the ration", {}, delay_ms=_SLOWEST_MS, replicas=7, liars=(0, 1), tenants="look slow"
+    ),
+    _in_new_cluster("leading again", {}, delay_ms=_SLOWEST_MS, replicas=7, accomplices=((6, "strategy(usurp=1)"),)),
 )
 
 
@@ -96,41 +107,38 @@ def worst_of(kind: Kind, network: Network, chance: Random) -> Screened:
         settings = kind.draw(chance, latency_ms)
         if settings not in drawn and len(drawn) < _DRAWS:
             drawn.append(settings)
-    if not kind.delay_max:
-        rows = [measure(kind.attack(settings, 0), network, steady_ns=_STEADY_NS) for settings in drawn]
-        return replace(min(rows, key=lambda row: row.share), kind=kind.name)
-    found = [_bisect(kind, settings, network, latency_ms) for settings in drawn]
-    return replace(_confirm(kind, min(found, key=lambda each: each.share), network), kind=kind.name)
+    if kind.delay_max:
+        found = [(*_bisect(kind, settings, network, latency_ms), settings) for settings in drawn]
+        _, delay_ms, worst = max(found, key=lambda each: each[0])
+        rows = _confirm(kind, worst, delay_ms, network)
+    else:
+        rows = [measure(kind.attack(settings, kind.delay_ms), network, seconds=ATTACK_S) for settings in drawn]
+    return replace(min(rows, key=lambda row: row.share), kind=kind.name)
 
 
-class _Candidate(NamedTuple):
-    settings: Mapping[str, int]
-    delay_ms: int
-    share: float
-
-
-def _bisect(kind: Kind, settings: Mapping[str, int], network: Network, latency_ms: float) -> _Candidate:
-    """Find the longest delay at which short runs leave the liar in the lead."""
-    found = _Candidate(settings, 0, 1.0)
-    tolerated_ms = latency_ms / 2
+def _bisect(kind: Kind, settings: Mapping[str, int], network: Network, latency_ms: float) -> tuple[float, int]:
+    """Return the latency under the longest delay that the backups tolerate in short runs, and that delay."""
+    found = 0.0, 0
+    tolerated_ms = latency_ms / 8
     punished_ms = kind.delay_max * latency_ms
     for _ in range(_BISECTIONS):
         delay_ms = round((tolerated_ms * punished_ms) ** 0.5)
         if delay_ms in (tolerated_ms, punished_ms):
             break
-        if row := measure_unless_replaced(kind.attack(settings, delay_ms), network, calls=_SEARCH_CALLS):
-            found = _Candidate(settings, delay_ms, row.share)
+        if mean_ms := tolerated_latency_ms(kind.attack(settings, delay_ms), network):
+            found = mean_ms, delay_ms
             tolerated_ms = delay_ms
         else:
             punished_ms = delay_ms
     return found
 
 
-def _confirm(kind: Kind, found: _Candidate, network: Network) -> Screened:
-    """Measure a strategy in a longer run, with a shorter delay if that run shows that the liar would not last."""
-    delay_ms = found.delay_ms
-    while delay_ms:
-        if row := measure_unless_replaced(kind.attack(found.settings, delay_ms), network, calls=_CONFIRMING_CALLS):
-            return row
+def _confirm(kind: Kind, settings: Mapping[str, int], delay_ms: int, network: Network) -> list[Screened]:
+    """Simulate a strategy in full, and again with a shorter delay if the liar has lost its long term."""
+    rows = []
+    for _ in range(_TRIES):
+        rows.append(measure(kind.attack(settings, delay_ms), network, seconds=ATTACK_S))
+        if not (kind.is_settled and delay_ms) or rows[-1].replaced_s is None:
+            break
         delay_ms = int(_WEAKER * delay_ms)
-    return measure(kind.attack(found.settings, 0), network)
+    return rows

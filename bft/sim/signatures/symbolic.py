@@ -415,9 +415,7 @@ def verified_in(message: FrameMessage) -> Iterable[Authenticated[Any]]:
     statements = statements_of(message)
     if not isinstance(message, Batches | Bodies):
         return statements
-    batches = message.verified if isinstance(message, Bodies) else ()
-    requests = [request for batch in batches for request in batch.requests]
-    return [*requests, *[each for each in statements if not isinstance(each.message, Request)]]
+    return [each for each in statements if not isinstance(each.message, Request)]
 
 
 def wire_bytes(message: FrameMessage) -> int:

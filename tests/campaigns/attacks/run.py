@@ -4,7 +4,7 @@ Each attack runs on four replicas on this machine.  The victim works alongside t
 alongside the same number of ordinary tenants.  The exit code is 1 unless in every attack
 - the victim keeps 40 % of the throughput that it has alongside the ordinary tenants,
 - the victim's slowest call takes at most three request timeouts,
-- no correct replica exits, or asks to depose a correct primary,
+- no correct replica exits or times out under a correct primary, and the view changes stay within the ration,
 - no correct replica uses more memory than the manual says,
 - each correct replica returns to 1.5 times its earlier memory within two checkpoints and 20 s.
 
@@ -34,6 +34,7 @@ from statistics import mean
 from typing import Final, NamedTuple
 
 import bft
+from bft.consensus.effects import ViewChangeCause
 from bft.protocol.parameters import Parameters
 from tests.campaigns.attacks import gateway
 from tests.campaigns.attacks.hostile import LARGE
@@ -56,6 +57,8 @@ class Durations(NamedTuple):
     faulty_primary_s: int
 
 
+TIMEOUT: Final = str(ViewChangeCause.REQUEST_TIMEOUT)
+VIEW_CHANGES_MAX: Final = 8  # the ration allows four, and four more during twenty seconds
 FULL: Final = Durations(3, 12, 24)
 SHORT: Final = Durations(3, 10, 15)
 
@@ -75,10 +78,12 @@ class Result:
         return mean(self.attacked.calls) / max(1, mean(self.ordinary.calls))
 
     def failures(self, target: Target) -> list[str]:
+        faulty_views = int(bool(target.attack.primary))
         failed = {
             "share": self.share < SHARE_MIN,
             "slowest call": self.attacked.slowest_s > target.bound_s,
-            "view changes": max(self.view_changes, default=0) > bool(target.attack.primary),
+            "view changes": max(self.view_changes, default=0) > VIEW_CHANGES_MAX,
+            "timeout": any(TIMEOUT in causes for view, causes in self.view_changes.items() if view > faulty_views),
             "peak": self.attacked.peak_bytes > target.memory_bytes,
             "memory": self.growth is not None and self.growth > MEMORY_MAX,
             "a replica ended": self.ended > 0,

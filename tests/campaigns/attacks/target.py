@@ -166,7 +166,7 @@ class Target:
         causes: dict[int, set[str]] = {}
         for replica in self.correct:
             for line in (replica / launcher.LOG_FILE).read_text().splitlines():
-                if "view change started" in line:
+                if "view change started" in line or "view entered" in line:
                     started = json.loads(line)
                     causes.setdefault(started["view"], set()).add(started["cause"])
         return causes

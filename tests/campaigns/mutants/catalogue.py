@@ -51,8 +51,7 @@ _REQUEST_TIMERS = "bft/consensus/liveness/request_timers.py"
 _SUSPICION = "bft/consensus/liveness/suspicion.py"
 _REJOIN_HELP = "bft/consensus/recovery/rejoin_help.py"
 _COMPLAINTS = "bft/consensus/liveness/complaints.py"
-_MISSING_PROPOSALS = "bft/consensus/liveness/missing_proposals.py"
-_SLOW_PRIMARY = "bft/consensus/liveness/slow_primary.py"
+_TERMS = "bft/consensus/liveness/terms.py"
 _POLICY = "bft/execution/governance/policy.py"
 _IN_FORCE = "bft/execution/in_force.py"
 _OPERATIONS = "bft/execution/operations.py"
@@ -174,19 +173,16 @@ MUTANTS = (
         "",
     ),
     Mutant(
-        "clock: nobody complains of a clock that is held back", _REPLICA, "if self._clock.is_held_back:", "if False:"
+        "clock: nobody complains of a clock that is held back",
+        _REPLICA,
+        "if self.active and self._clock.is_held_back:",
+        "if False:",
     ),
     Mutant(
         "complaints: f + 1 end the view",
         _COMPLAINTS,
         ">= self._context.quorums.quorum",
         ">= self._context.quorums.weak",
-    ),
-    Mutant(
-        "slow primary: full batches count as slowness",
-        "bft/consensus/liveness/slow_primary.py",
-        "if len(running) > self._context.parameters.batch_requests_max:",
-        "if False:",
     ),
     Mutant("complaints: a single one is joined", _COMPLAINTS, ">= self._context.quorums.weak:", ">= 1:"),
     Mutant(
@@ -1120,53 +1116,37 @@ MUTANTS = (
         "elif primary_vote := self._view_changes.primary_left():",
         "elif primary_vote := None:",
     ),
+    Mutant("terms: no lost time is enough", _TERMS, "if waits.lost_ns >= self._patience_ns:", "if False:"),
     Mutant(
-        "prompt proposals do not count",
-        _SLOW_PRIMARY,
-        "self.at(now_ns) + excess_ns",
-        "self.at(now_ns) + max(0, excess_ns)",
+        "terms: good behaviour saves any amount of time", _TERMS, "max(-self._timeout_ns, waits", "max(-1e30, waits"
     ),
-    Mutant("a slow network counts against the primary", _SLOW_PRIMARY, "3 * self.round_trip_ns // 2 + ", ""),
-    Mutant("nobody is slow", _SLOW_PRIMARY, "return self._context.now_ns < self._slow_until_ns", "return False"),
-    Mutant("slow primary: any delay is enough", _SLOW_PRIMARY, "lost_ns >= self._lost_max_ns", "lost_ns > 0"),
-    Mutant("slow primary: only the usual commit time counts", _SLOW_PRIMARY, "max([usual_ns, *ahead_ns])", "usual_ns"),
-    Mutant("slow primary: tenants share one sum", _SLOW_PRIMARY, "_lost_of(timer.estimate.tenant)", "_lost_of(None)"),
-    Mutant("slow primary: one liar relaxes the tolerance", _SLOW_PRIMARY, ">= self._context.quorums.weak:", ">= 1:"),
-    Mutant("slow primary: the tolerance never tightens", _SLOW_PRIMARY, "if sum(self._spare_ns) > 0:", "if False:"),
-    Mutant("slow primary: withheld votes never count", _SLOW_PRIMARY, "if is_disputed() else", "if False else"),
-    Mutant("slow primary: slow votes always count", _SLOW_PRIMARY, "if is_disputed() else", "if True else"),
+    Mutant("terms: tenants share one sum", _TERMS, "(_EVERYONE, pending.tenant)", "(_EVERYONE,)"),
+    Mutant("terms: the slowest predecessor sets the par", _TERMS, "min(means_ns)", "max(means_ns)"),
+    Mutant("terms: a primary sets its own par", _TERMS, "if primary != self._leader]", "]"),
+    Mutant("terms: one liar of seven sets the par", _TERMS, " or len(means_ns) < quorums.f:", ":"),
+    Mutant("terms: a prompt request hides older ones", _TERMS, " if ns <= overtaken_ns.get(tenant, ns)}", "}"),
+    Mutant("terms: slow view changes refill the ration", _TERMS, "+= self._context.now_ns - self._left_ns", "+= 0"),
+    Mutant("terms: large requests are judged", _TERMS, " if declared(request) <= SMALL]", "]"),
+    Mutant("terms: idle time counts as work", _TERMS, "max(self._patience_ns, longest_wait_ns)", "gap_ns"),
     Mutant(
-        "slow primary: a backup stays silent when a batch that it refused commits",
-        _REPLICA,
-        "if self._refused.has_one_committed:",
+        "terms: a term without a checkpoint never ends",
+        _TERMS,
+        "if self._worked_ns >= 1.5 * self._term_ns:",
+        "if False:",
+    ),
+    Mutant("terms: there is no ration", _TERMS, "= paid_until_ns + price_ns", "= None"),
+    Mutant("terms: a primary gets no fair start", _TERMS, " + self._timeout_ns * tenants // TENANTS", ""),
+    Mutant(
+        "terms: a view that is not anchored is left by complaint",
+        "bft/consensus/liveness/complaints.py",
+        "if not (self._current.active or self._view_changes.has_quorum):",
         "if False:",
     ),
     Mutant(
-        "missing proposals: requests are not verified",
-        "bft/common/codec/bodies.py",
-        "proven=place >= verified",
-        "proven=True",
-    ),
-    Mutant("missing proposals: nobody is asked", _MISSING_PROPOSALS, "self._ask_voters(missing)", "pass"),
-    Mutant("missing proposals: a voter is asked again and again", _MISSING_PROPOSALS, "asked.add(voter)", "pass"),
-    Mutant(
-        "a view change in vain makes the detector no more tolerant",
-        _SLOW_PRIMARY,
-        "self._relaxed = min(self._relaxed + 1, _RELAXED_MAX)",
-        "self._relaxed = 0",
-    ),
-    Mutant(
-        "one late request counts again and again",
-        _SLOW_PRIMARY,
-        "self._ended_ns = now_ns",
-        "pass",
-    ),
-    Mutant("padded batches are not judged", _SLOW_PRIMARY, "_BYTE_NS: Final = 80 ", "_BYTE_NS: Final = 8000 "),
-    Mutant(
-        "large requests count against a slow primary",
-        _PENDING_REQUESTS,
-        "return timer.estimate.is_small and ",
-        "return ",
+        "terms: a complaint keeps the timeouts from doubling",
+        "bft/consensus/liveness/suspicion.py",
+        "(self.timed_out or not is_agreed)",
+        "not is_agreed",
     ),
     Mutant(
         "requests that did not fit into a batch are not proposed again",
@@ -2048,12 +2028,6 @@ MUTANTS = (
         "bound: a backlog at the backup counts against the primary", _SUSPICION, "due_ns + self._backlog_ns", "due_ns"
     ),
     Mutant(
-        "bound: a full link makes the primary slow",
-        _SLOW_PRIMARY,
-        "min(arrival.receiving_ns, size * _SLOWEST_BYTE_NS)",
-        "0",
-    ),
-    Mutant(
         "bound: a backup pays for a relay before sending it",
         _REQUEST_TIMERS,
         "charge(estimate, sent_ns)",
@@ -2599,13 +2573,7 @@ MUTANTS = (
         "if False",
     ),
     Mutant(
-        "shedding: the primary answers reads however long they delay relays",
-        _ROUNDS,
-        "return answering >= self._core.quorums.quorum",
-        "return False",
-    ),
-    Mutant(
-        "shedding: copies of a request count as new requests",
+        "rounds: copies of a request count as new requests",
         _ROUNDS,
         "effects or is_copy",
         "effects",

@@ -42,9 +42,9 @@ def test_the_calls_must_succeed_in_time_during_the_overload_and_be_normal_afterw
     assert result_of(lambda second: latency_s if second in seconds else 0.1).failures() == failures
 
 
-def test_a_view_change_a_silent_replica_and_a_lost_lease_are_failures():
-    result = replace(result_of(lambda _: 0.1), view=1, silent_replicas=1, has_lost_lease=True)
-    assert result.failures() == ["view change", "silent replica", "lease"]
+def test_view_changes_beyond_the_ration_a_silent_replica_and_a_lost_lease_are_failures():
+    result = replace(result_of(lambda _: 0.1), view=17, silent_replicas=1, has_lost_lease=True)
+    assert result.failures() == ["view changes", "silent replica", "lease"]
 
 
 @pytest.mark.parametrize(("wait_s", "is_refused", "is_lost"), [(1, False, False), (1, True, True), (5, False, True)])

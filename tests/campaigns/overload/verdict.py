@@ -10,6 +10,8 @@ from bft_bench.load.calls import Calls
 
 TIMEOUT_S: Final = 5.0
 RECOVERY_S: Final = 2 * TIMEOUT_S
+_SAVED_VIEW_CHANGES: Final = 4  # an overload makes primaries look slow, and only the ration limits that
+_VIEW_CHANGE_EVERY_S: Final = 5
 _GOODPUT_MIN: Final = 0.8  # of the capacity
 _SLOWDOWN_MAX: Final = 3  # of the median latency afterwards
 
@@ -50,7 +52,7 @@ class Result:
     def failures(self) -> list[str]:
         failed = {
             "goodput": min(self.thirds) <= _GOODPUT_MIN,
-            "view change": self.view > 0,
+            "view changes": self.view > _SAVED_VIEW_CHANGES + self.overload_s / _VIEW_CHANGE_EVERY_S,
             "silent replica": self.silent_replicas > 0,
             "lease": self.has_lost_lease,
             "failures afterwards": not self.afterwards.is_ok.all(),

@@ -14,6 +14,7 @@ from bft.protocol.messages import (
     Checkpoint,
     ClientKey,
     Commit,
+    Complaint,
     Digest,
     EarlyReply,
     Evidence,
@@ -201,6 +202,8 @@ class Words:
             case Status():
                 phase = "active" if message.active else "changing"
                 return f"status view={message.view} {phase} executed={message.last_executed} stable={message.stable}"
+            case Complaint():
+                return f"complaint view={message.view}"
             case FetchBatches():
                 return f"fetch-batches after={message.after}"
             case Batches():

@@ -59,10 +59,10 @@ def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) ->
     return count
 
 
-def test_only_the_first_of_many_fetched_bodies_are_verified(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_requests_in_fetched_bodies_are_not_verified(monkeypatch: pytest.MonkeyPatch) -> None:
     """Verifying all client signatures that fit in a frame would take seconds."""
     signed = requests(300)
-    assert verifications(Bodies((Batch(1, signed[:50]), Batch(1, signed[50:]))), monkeypatch) == 50
+    assert verifications(Bodies((Batch(1, signed[:50]), Batch(1, signed[50:]))), monkeypatch) == 0
 
 
 def test_only_the_commit_signatures_of_a_certified_batch_are_verified(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,10 +15,10 @@ from bft.consensus.events import ClientGone, ClientRequest, Instant, Received, T
 from bft.consensus.ports import Disposition, Upgrade
 from bft.execution.governance.pending_commands import CommandKind
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
-from bft.protocol.parameters import MS, SECOND
+from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.protocol.rejections import Rejection
-from bft.sim.signatures.symbolic import symbolic_name, symbolic_proposal
-from tests.consensus.paper.stage import TENANT, Stage, left, rejections, sent
+from bft.sim.signatures.symbolic import symbolic_certificate, symbolic_name, symbolic_proposal
+from tests.consensus.paper.stage import CLIENT, TENANT, Stage, left, rejections, sent
 from tests.unit.consensus.requests import SESSION, operation, outcomes, register
 from tests.unit.consensus.tenants import EXPENSIVE, ask, commit, key_of, proposed, request_of, with_tenants
 
@@ -221,6 +221,16 @@ def test_a_new_view_drops_a_pending_upgrade_until_it_is_resent() -> None:
         assert (backup.replica.view, backup.replica.sizes["pending"]) == (view, 0)
 
 
+def test_a_planned_view_change_keeps_a_pending_upgrade() -> None:
+    backup = Stage(n=4, me=3, thresholds=Thresholds(term_timeouts=0))
+    backup.order(1, register())
+    prepared = (backup.prepared(view=0, seq=1, digest=Batch(backup.now.wall_ns, (register(),)).digest),)
+    backup.step(ClientRequest(upgrade(1), TENANT))
+    changes = [backup.view_change(replica, view=1, prepared=prepared) for replica in (0, 1, 2)]
+    backup.receive(1, backup.new_view(1, changes))
+    assert (backup.replica.view, backup.replica.sizes["pending"]) == (1, 1)
+
+
 def test_a_small_request_is_executed_even_after_the_batch_budget_is_exhausted() -> None:
     backup = with_tenants(1)
     expensive = [request_of(1, number, result=1_000_000) for number in range(1, 9)]
@@ -341,3 +351,14 @@ def test_batch_latency_is_measured_from_the_oldest_request_or_the_pre_prepare() 
     stage.wait(10 * MS)
     happened = stage._vote(2, batch.digest, 0) + stage.order(3, operation(2))
     assert [each.seen_ns - began_ns for each in happened if isinstance(each, Executed)] == [10 * MS, 0]
+
+
+@pytest.mark.parametrize(
+    ("client", "size", "is_accepted"), [(CLIENT, 20_000, True), (bytes(32), 20_000, False), (CLIENT, 200_000, False)]
+)
+def test_the_primary_accepts_a_small_relay_whose_registration_is_in_flight(client, size, is_accepted):
+    stage = Stage(n=4, me=0)
+    registration = Request(CLIENT, 0, stage.now.wall_ns, 0, RequestKind.REGISTER, (symbolic_certificate(CLIENT),))
+    stage.step(ClientRequest(stage.registry.mint(registration), symbolic_name(CLIENT)))
+    stage.receive(1, stage.registry.mint(Request(client, 1, 1, 0, RequestKind.APPLICATION, (bytes(size),))))
+    assert bool(stage.replica.sizes["relayed_bytes"]) == is_accepted

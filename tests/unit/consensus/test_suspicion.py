@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from bft.consensus.effects import ViewChangeCause
-from bft.consensus.events import ClientRequest, Instant, Received, Tick
+from bft.consensus.events import ClientRequest, Instant, Tick
 from bft.protocol.messages import (
     Batch,
     CheckpointCertificate,
@@ -279,19 +279,6 @@ def test_an_overloaded_replica_doubles_its_timeouts_along_with_its_peers():
 def test_a_cleared_backlog_no_longer_extends_the_request_timeout(slow_backup):
     wait_for_request(slow_backup, SECOND, backlog_ns=10 * SECOND)
     slow_backup.wait(SECOND + 100 * MS)
-    assert not slow_backup.replica.active
-
-
-@pytest.mark.parametrize("excuse", ["waits here", "comes in slowly"])
-def test_the_primary_cannot_extend_the_timeout_with_its_own_slow_messages(slow_backup, excuse):
-    """A faulty primary chooses how much to send, and how slowly."""
-    slow_backup.step(ClientRequest(slow_backup.request(100), TENANT))
-    commit = slow_backup.commit(0, seq=17, digest=bytes(32))
-    for _ in range(21):
-        arrived_ns = slow_backup.now.monotonic_ns - 60 * SECOND
-        late = Received(0, commit, arrived_ns) if excuse == "waits here" else Received(0, commit, None, 60 * SECOND)
-        slow_backup.step(late)
-        slow_backup.wait(100 * MS)
     assert not slow_backup.replica.active
 
 

@@ -80,23 +80,19 @@ def test_no_restart_is_advised_if_every_quorum_has_a_slow_disk(slow, is_advised)
     assert verdict.found(Kind.SLOW_TENANT_OR_PRIMARY) == is_advised
 
 
-def notes_for(*means_ms: int, requests: int = 32) -> list[str]:
-    reports = [{"requests": requests, "mean_us": 1000 * each, "tolerated_us": 8000} for each in means_ms]
+def notes_for(*means_ms: int) -> list[str]:
+    reports = [{"mean_us": 1000 * each, "tolerated_us": 8000, "lost_percent": 100 * (each > 8)} for each in means_ms]
     backups = [up(replica, turn_around=report) for replica, report in enumerate(reports, 1)]
     return slow_primary_notes(answers(backups), 0, Quorums.of(4))
 
 
-def test_a_primary_just_within_the_tolerance_is_named_with_a_figure_that_no_liar_can_inflate():
-    [note] = notes_for(7, 1, 9000)
-    assert "replica 0, takes 7 ms to propose a request, and the backups tolerate 8 ms" in note
+def test_a_slow_primary_is_named_with_a_figure_that_no_liar_can_inflate():
+    [note] = notes_for(70, 1, 9000)
+    assert "70 ms under the primary, replica 0, and the backups tolerate 8 ms" in note
 
 
 def test_one_backup_cannot_blame_the_primary():
     assert not notes_for(1, 1, 9000)
-
-
-def test_a_few_late_proposals_do_not_name_the_primary():
-    assert not notes_for(50, 50, 50, requests=3)
 
 
 def throttling(replica: int, *percents: int, tenants: tuple[str, ...] = ("north/",)) -> Observation:

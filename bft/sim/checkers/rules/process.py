@@ -23,7 +23,7 @@ from bft.sim.checkers.rules.rejoin import RejoinRules
 from bft.sim.checkers.rules.releases import ReleaseRules
 from bft.sim.checkers.rules.requests import ProposalRules, RequestRules
 from bft.sim.checkers.rules.resources import ResourceRules
-from bft.sim.checkers.rules.turn_around import MissingProposalRules, TurnAroundRules
+from bft.sim.checkers.rules.terms import TermRules
 from bft.sim.checkers.rules.views import DepartureRules, NewViewRules
 from bft.sim.checkers.rules.votes import VoteRules
 from bft.sim.machine.hosts import Host
@@ -36,7 +36,7 @@ class ProcessChecks:
         self._known = known = Knowledge(host)
         clock = ClockRules(known, facts)
         requests = RequestRules(known, facts)
-        turn_around = TurnAroundRules(known, facts, requests)
+        terms = TermRules(known, facts, requests)
         rejoin = RejoinRules(known, facts)
         self.recovery: Final = RecoveryRules(known, facts)
         self.checkpoints: Final = CheckpointRules(known, facts)
@@ -48,10 +48,9 @@ class ProcessChecks:
             ProposalRules(known, facts, clock),
             VoteRules(known, facts, clock),
             self.checkpoints,
-            MissingProposalRules(known, facts),
             rejoin,
-            DepartureRules(known, facts, clock, requests, turn_around=turn_around, rejoin=rejoin),
-            turn_around,  # it forgets a view only after the departure has been checked
+            DepartureRules(known, facts, clock, requests, terms=terms, rejoin=rejoin),
+            terms,  # it forgets a view only after the departure has been checked
             NewViewRules(known, facts),
             RetransmissionRules(known, facts),
             ServingRules(known, facts),

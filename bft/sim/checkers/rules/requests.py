@@ -213,7 +213,7 @@ class ProposalRules(Rules):
         seq = record.header.message.seq
         batch = record.proposal.batch
         checkpoint = seq + -seq % known.parameters.checkpoint_interval
-        if known.is_primary and any(request.message.wants_checkpoint for request in batch.requests):
+        if any(request.message.wants_checkpoint for request in batch.requests):
             self._asked_ns.setdefault(checkpoint, known.now_ns)
         if not known.is_primary or not batch.is_empty or seq in known.reproposed:
             return

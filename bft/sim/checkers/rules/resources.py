@@ -19,22 +19,11 @@ _OWN_LIMIT = frozenset(
         *("EarlyMessages._votes", "EarlyMessages._proposals", "ExecutedBatches._batches", "RequestTimers.running"),
         *("AccountedConnection.frames", "Connections._open", "Connections._clients", "Accounts.tenants"),
         *("Answers.waiting", "Accounts.ready_tenants", "FairShare._took_ns", "RequestTimers._paced_until_ns"),
-        "Interruptions._relays",
         # These have an entry for each kind of message, or a constant limit.
         *("Replica._handlers", "Gate.received", "Gate.invalid", "LargeMessageBackoff._waits", "HashFetch._ranges"),
-        *("SlowPrimaryDetector._commits", "SlowPrimaryDetector._recent", "SlowPrimaryDetector._spare_ns"),
-        *(
-            "JournalSignatures._signed",
-            "Outgoing._syncs_ns",
-            "SlowPrimaryDetector.rounds",
-            "Prober._round_trips_ns",
-            "_Link.stamps_ns",
-        ),
-        # The relay budget bounds how many tenants can lose time before the oldest sum has shrunk to nothing.
-        *("SlowPrimaryDetector._lost_by_tenant", "Interruptions._delay_by_tenant"),
+        *("JournalSignatures._signed", "_Link.stamps_ns", "Terms._waits", "Terms._losers"),
         # These are emptied by each round, by a sync, or by a save.
         *("Rounds._local", "Outgoing._records", "Outgoing._waiting", "Outgoing._unflushed"),
-        "SlowPrimaryDetector._unjudged",
         *("Checkpoints._certified", "Recovery.passed_in_replay"),
     }
 )

@@ -26,7 +26,7 @@ from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
 from bft.sim.checkers.rules.rejoin import RejoinRules
 from bft.sim.checkers.rules.requests import RequestRules
-from bft.sim.checkers.rules.turn_around import TurnAroundRules
+from bft.sim.checkers.rules.terms import TermRules
 
 _MAY_SKIP_A_VIEW = (Cause.LOST_DISK, Cause.LEADERSHIP_TRANSFER)
 
@@ -49,7 +49,7 @@ class DepartureRules(Rules):
         clock: ClockRules,
         requests: RequestRules,
         *,
-        turn_around: TurnAroundRules,
+        terms: TermRules,
         rejoin: RejoinRules,
     ) -> None:
         super().__init__(known, facts)
@@ -60,7 +60,7 @@ class DepartureRules(Rules):
         self._unreachable: set[ReplicaId] = set()
         self._last_round_ns = known.now_ns  # the core's time lies between this and `known.now_ns`
         self._quorum_left_ns: int | None = None  # since when a quorum has been in this view change or a later one
-        self._views_failed = 0  # consecutive views that this process left before they began
+        self._views_failed = 0  # consecutive views that it left before they began, and not by agreement
         self._executed_ns = known.now_ns
         self._new_view_due_ns: int | None = None  # the latest possible deadline
         self._heard_ns: dict[ReplicaId, int] = {}  # each peer's latest STATUS
@@ -71,8 +71,9 @@ class DepartureRules(Rules):
         self._reasons_to_complain: dict[Cause, Callable[[], bool]] = {
             Cause.UNREACHABLE_PRIMARY: lambda: known.primary in self._unreachable,
             Cause.CLOCK_HELD_BACK: lambda: clock.may_be_held_back,
-            Cause.SLOW_PRIMARY: lambda: turn_around.may_be_slow,
-            Cause.INVALID_PROPOSAL: lambda: turn_around.may_have_refused_committed,
+            Cause.TERM_OVER: lambda: terms.may_be_over,
+            Cause.SLOW_PRIMARY: lambda: terms.may_be_slow,
+            Cause.ABSENT_PRIMARY: lambda: self._is_primary_absent() and terms.is_within_ration,
             Cause.LOST_DISK: lambda: rejoin.may_complain,
             Cause.OTHERS_COMPLAINED: lambda: self._supports_peers(self._possible_complainers()),
         }
@@ -105,7 +106,10 @@ class DepartureRules(Rules):
         may_skip = cause in _MAY_SKIP_A_VIEW or (cause is Cause.PRIMARY_LEFT and view == self._left_for[known.primary])
         if view < first or len(skipped) > may_skip or view % known.n in known.guilty:
             self.fail(f"went from view {known.view} to view {view}, which is not the next one: {cause}")
-        self._views_failed = 0 if known.is_active else self._views_failed + 1
+        if known.is_active:
+            self._views_failed = 0
+        elif cause is Cause.NEW_VIEW_TIMEOUT or not any(map(self._may_complain, self._reasons_to_complain)):
+            self._views_failed += 1
         self._quorum_left_ns = self._new_view_due_ns = None
         self._note_quorum(view)
 
@@ -183,6 +187,13 @@ class DepartureRules(Rules):
         doublings = min(self._views_failed, known.parameters.timeout_doublings_max)
         return known.now_ns - self._quorum_left_ns >= self._requests.view_change_timeout_ns << doublings
 
+    def _is_primary_absent(self) -> bool:
+        known = self.known
+        if known.is_active or known.is_primary or self._quorum_left_ns is None:
+            return False
+        is_late = 8 * (known.now_ns - self._quorum_left_ns) >= self._requests.request_timeout_ns - 8
+        return is_late and self._left_for.get(known.primary) != known.view
+
     def _is_empty_batch_overdue(self) -> bool:
         known = self.known
         waiting = known.accepted.get(known.executed + 1)
@@ -203,8 +214,8 @@ class DepartureRules(Rules):
     def check_complaint(self, _: ReplicaId | None, complaint: Complaint) -> None:
         """A replica complains to all peers, and only while it sees a fault of the primary or must support its peers."""
         known = self.known
-        if complaint.view != known.view or not known.is_active:
-            self.fail(f"complained about view {complaint.view}, in which it is not active")
+        if complaint.view != known.view or not self._is_anchored:
+            self.fail(f"complained about view {complaint.view}, which it has not reached together with a quorum")
         if not any(map(self._may_complain, self._reasons_to_complain)):
             self.fail(f"complained about view {known.view} without a reason of its own or f + 1 complaints")
         if not all(known.sent_to(peer, Complaint) for peer in known.peers):
@@ -224,13 +235,17 @@ class DepartureRules(Rules):
         if known.is_tick and self._must_complain() and not known.sent_to(known.peers[0], Complaint):
             self.fail(f"did not repeat its complaint about view {known.view}")
 
+    @property
+    def _is_anchored(self) -> bool:
+        return self.known.is_active or self._quorum_left_ns is not None
+
     def _may_complain(self, cause: Cause) -> bool:
         return cause in self._reasons_to_complain and self._reasons_to_complain[cause]()
 
     def _must_complain(self) -> bool:
         known = self.known
-        has_reason = known.primary in self._unreachable or self._clock.is_held_back
-        return known.is_active and (has_reason or self._supports_peers(self._certain_complainers()))
+        has_reason = known.primary in self._unreachable or (known.is_active and self._clock.is_held_back)
+        return self._is_anchored and (has_reason or self._supports_peers(self._certain_complainers()))
 
     def _supports_peers(self, complainers: set[ReplicaId]) -> bool:
         """Return whether f + 1 peers complain, or a peer has left the view about which this replica once complained."""
@@ -239,7 +254,7 @@ class DepartureRules(Rules):
 
     def _is_quorum(self, complainers: set[ReplicaId]) -> bool:
         known = self.known
-        return known.is_active and known.id in complainers and len(complainers) >= known.quorum
+        return self._is_anchored and known.id in complainers and len(complainers) >= known.quorum
 
     def _possible_complainers(self) -> set[ReplicaId]:
         return self._complainers(lambda seen: self._last_round_ns - seen.latest_ns)

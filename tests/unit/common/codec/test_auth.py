@@ -15,7 +15,6 @@ from bft.protocol.messages import (
     Authenticated,
     Batch,
     Batches,
-    Bodies,
     CertifiedBatch,
     CheckpointCertificate,
     Commit,
@@ -144,9 +143,8 @@ def test_the_simulator_verifies_exactly_the_signatures_that_the_codec_verifies(n
 class TestBodies:
     """Only a request that is covered by a certified digest does not need its signature verified."""
 
-    def test_a_forged_request_in_a_fetched_body_is_refused(self):
-        """A backup fetches a proposal on the word of the primary and one voter, and both may be faulty."""
-        assert "signature" in refusal(Bodies((BATCH, Batch(1, (forged(request(9)),)))))
+    def test_a_forged_request_changes_the_digest_by_which_a_body_is_fetched(self):
+        assert Batch(1, (forged(request(9)),)).digest != Batch(1, (request(9),)).digest
 
     def test_a_forged_request_in_a_certified_batch_is_refused(self):
         """The COMMITs are for the batch's digest, which covers the requests' signatures."""

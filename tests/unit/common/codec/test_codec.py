@@ -458,8 +458,8 @@ class TestProvenRequests:
     def test_requests_in_a_proposal_are_listed_for_verification(self):
         assert self.requests_claimed(Proposal(HEADER, self.BATCH)) == list(self.BATCH.requests)
 
-    def test_requests_in_fetched_bodies_are_listed_for_verification(self):
-        assert self.requests_claimed(self.CARRIERS[0]) == list(self.BATCH.requests)
+    def test_requests_in_fetched_bodies_are_not_listed_for_verification(self):
+        assert self.requests_claimed(self.CARRIERS[0]) == []
 
     def test_requests_in_certified_batches_are_not_listed_for_verification(self):
         assert self.requests_claimed(self.CARRIERS[1]) == []

@@ -8,13 +8,9 @@ from random import Random
 import pytest
 
 from bft.common.net.strangers import Strangers
-from bft.consensus.liveness.slow_primary import TOLERATED_MIN_PART, LostTime
 from bft.protocol.parameters import MS, SECOND
 from bft.replica.rounds.interruptions import Interruptions
-from tests.unit.replica.rounds.machine import Machine
-from tests.unit.replica.rounds.primary import Primary
 
-TIMEOUT_NS = 2 * SECOND
 ROUND_TRIP_NS = 100 * MS
 PATIENCE_NS = 6 * SECOND
 HANDSHAKE = (14 * MS, 2 * MS)  # the replica's turns
@@ -23,17 +19,14 @@ STALLED = (16 * MS,)
 
 
 class Process:
-    """A replica's event loop with its strangers, and the sums that a backup keeps about it."""
+    """A replica's event loop with its strangers."""
 
     def __init__(self) -> None:
         self.now_ns = 100 * SECOND
         self.random = Random(0)
-        self.interruptions = Interruptions(lambda _: None)
+        self.interruptions = Interruptions()
         self.strangers = Strangers(self, lambda: None, other_work=self.interruptions)
         self.handshakes_ns = 0
-        self.on_turn: Callable[[], None] = lambda: None
-        self.most_lost_ns = 0
-        self._lost = {"ada": LostTime(), "mallory": LostTime()}
         self._events: list[tuple[int, int, Callable[[], object]]] = []
         self._numbers = count()
 
@@ -57,24 +50,8 @@ class Process:
 
     def keep_busy(self) -> None:
         self.now_ns += 10 * MS
-        self.interruptions.on_round(self.now_ns - 10 * MS, self.now_ns, {}, TIMEOUT_NS)
+        self.interruptions.note_work(self.now_ns - 10 * MS, self.now_ns)
         self.after(0, self.keep_busy)
-
-    def relay(self, tenant: str, after_ns: int = 0) -> None:
-        """Deliver a relay, whose turn-around is 3 ms unless it has to wait."""
-        relayed_ns = self.now_ns + after_ns - 3 * MS
-
-        def propose() -> None:
-            self.interruptions.on_round(self.now_ns, self.now_ns, {b"%d" % next(self._numbers): tenant}, TIMEOUT_NS)
-            excess_ns = self.now_ns - relayed_ns - TIMEOUT_NS // TOLERATED_MIN_PART
-            lost_ns = self._lost[tenant].add(excess_ns, now_ns=self.now_ns, timeout_ns=TIMEOUT_NS)
-            self.most_lost_ns = max(self.most_lost_ns, lost_ns)
-
-        self.after(after_ns, propose)
-
-    def relay_at_random(self, per_second: int, seconds: int) -> None:
-        for _ in range(per_second * seconds):
-            self.relay("ada", self.random.randrange(seconds * SECOND))
 
 
 class Caller:
@@ -114,7 +91,6 @@ class Attempt:
 
     def advance(self) -> None:
         process = self._process
-        process.on_turn()
         took_ns = self._turns.pop(0)
         process.now_ns += took_ns
         process.handshakes_ns += took_ns
@@ -196,60 +172,18 @@ def test_attackers_that_are_alone_in_their_networks_do_not_starve_a_larger_netwo
     assert all(client.is_connected for client in clients)
 
 
-@pytest.mark.parametrize("per_second", [5, 100])
-def test_a_herd_gets_into_a_primary_without_making_it_look_slow(per_second):
-    process = Process()
-    process.relay_at_random(per_second, 50)
-    herd = crowd(process, 400)
-    process.run(50)
-    assert all(client.is_connected for client in herd)
-    assert process.most_lost_ns < TIMEOUT_NS // 2
-
-
-@pytest.mark.parametrize("others_per_second", [0, 100])
-def test_handshakes_just_ahead_of_relays_neither_make_the_primary_look_slow_nor_lock_out_a_peer(others_per_second):
+def test_a_flood_of_stalled_handshakes_does_not_lock_out_a_peer():
     process = Process()
     Caller(process, PEER)
     process.run(1)
-    process.on_turn = lambda: process.relay("mallory")
-    process.relay_at_random(others_per_second, 40)
     crowd(process, 100, 100, STALLED)
     process.run(30)
     peer = Caller(process, PEER)
     process.run(10)
-    assert process.most_lost_ns < TIMEOUT_NS // 2
     assert peer.is_connected
 
 
-def shake_hands(machine: Machine) -> None:
-    machine.work(16 * MS)
-    machine.rounds.interruptions.on_interrupted(machine.now_ns - 16 * MS, machine.now_ns)
-
-
-@pytest.mark.parametrize("timing", ["ahead of the relay", "during the sync", "unrelated"])
-def test_a_primary_pauses_the_strangers_only_if_they_delay_its_relays(timing):
-    primary = Primary()
-    mallory = primary.client("mallory")
-    for _ in range(50):
-        if timing != "during the sync":
-            shake_hands(primary)
-        if timing == "unrelated":
-            primary.now_ns += 10 * MS
-        primary.relay(primary.request(mallory))
-        if timing == "during the sync":
-            shake_hands(primary)
-        primary.run(100 * MS)
-    assert bool(primary.rounds.interruptions.wait_ns(primary.now_ns)) == (timing != "unrelated")
-
-
-def test_a_backup_does_not_blame_the_primary_for_its_own_handshakes():
-    backup = Machine()
-    mallory = backup.client("mallory")
-    request = backup.request(mallory)
-    mallory.say(request)
-    backup.run(MS)
-    shake_hands(backup)
-    backup.order(request)
-    measured = backup.core.turn_around(backup.now_ns)
-    assert measured is not None
-    assert measured.mean_ns == MS
+def test_the_rounds_get_as_much_time_as_a_turn_took_before_the_next_one():
+    interruptions = Interruptions()
+    interruptions.on_interrupted(0, 16 * MS)
+    assert interruptions.wait_ns(16 * MS) == 16 * MS

@@ -219,27 +219,16 @@ def test_a_throttled_peer_is_served_again_before_any_timeout():
     assert from_peer(machine, 3)
 
 
+def test_copies_of_a_request_do_not_get_the_long_round_of_new_requests():
+    machine = Machine()
+    machine.step_ns = MS
+    mallory = machine.client("mallory")
+    mallory.say(*[machine.request(mallory)] * 50)
+    machine.rounds.run()
+    assert machine.rounds.gate.received["REQUEST"] == 1 + turns.ANSWERING_NS // MS
+
+
 # --- attributing delays
-
-
-def test_a_frame_carries_its_arrival_time_and_its_transmission_time():
-    machine = Machine()
-    machine.inbound[0].say(unfinished=1000)
-    machine.run(100 * MS)
-    arrived_ns = machine.now_ns
-    machine.inbound[0].say(USELESS)
-    machine.now_ns += 50 * MS
-    machine.run()
-    assert [(each.arrived_ns, each.receiving_ns) for each in from_peer(machine, 0)] == [(arrived_ns, 100 * MS)]
-
-
-def test_delay_caused_by_useless_frames_is_attributed_to_their_sender():
-    """A primary once sent 600 duplicates before each proposal, so operations took 0.4 s, and went undetected."""
-    machine = Machine()
-    machine.step_ns, began_ns = MS, machine.now_ns
-    machine.inbound[0].say(*[USELESS] * 10)
-    machine.run()
-    assert from_peer(machine, 0)[-1].arrived_ns == pytest.approx(began_ns + 9 * MS, abs=MS // 10)
 
 
 @pytest.mark.parametrize(("peers", "backlog_s"), [((2,), 0), ((2, 3), 5)])

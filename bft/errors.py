@@ -34,6 +34,7 @@ class ExitCode(IntEnum):
     REMOVED = 11  # a replica is no longer a member of the cluster
     SERVICE = 12  # the service's code stopped a replica, or produced different results in a replay
     GAP = 13  # an archive is valid, but some batches of the journal are missing from it
+    BEHAVIOUR = 14  # the code of a custom Byzantine behaviour failed
 
 
 class InvalidMessage(Exception):

@@ -28,11 +28,12 @@ KUBERNETES_VERSION := 1.34
 KUBERNETES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/kubernetes-$(KUBERNETES_VERSION)/bin
 KUBELET := $(dir $(OTHER))kubelet-$(KUBERNETES_VERSION)/bin
 INSTALL := -m pip --quiet --disable-pip-version-check --no-input install
+ONE_PUT := $(BIN)/bft sim --requests 1 --no-faults
 WEB_BIN := .venv-web/bin
 WITHOUT_E2E := -m "not slow and (essential or not e2e)"
 
 .PHONY: test-scenarios test-costs test-install test-web test-sdist test-pythons test-other-python test-lowest \
-  old-release test-upgrade release-check check-macos golden sim coverage-sim crash soak kubernetes kubelet hosts \
+  old-release test-upgrade release-check check-macos golden drawings sim coverage-sim crash soak kubernetes kubelet hosts \
   attacks overload prices fuzz mutants twins spec mutants-sim track-record witness clients analysts sumdb
 
 test-scenarios: $(READY) ## Run the slow tests that tests/project/tiers/scenarios.txt lists; none begins after SCENARIOS_BUDGET=3600 seconds
@@ -84,6 +85,11 @@ check-macos: $(READY) ## Check the types as if on macOS, because the SDK and the
 
 golden: $(READY) ## Record the missing golden files of this version; ARGS=--overwrite records all of them again (only before the version is released)
 	@$(PY) -m tests.golden.record $(ARGS)
+
+drawings: $(READY) ## Draw the manual's diagrams of messages again, from runs of the simulator
+	@$(ONE_PUT) --draw docs/drawings/normal-case.svg
+	@$(ONE_PUT) --behaviour 0=silent --draw docs/drawings/view-change.svg
+	@$(ONE_PUT) --behaviour 0=equivocate_one --draw docs/drawings/two-faced.svg
 
 sim: $(READY) ## Run SEEDS=200 seeds of the simulator; SIM_ARGS='--kind dense --budget 600' passes options to bft sim
 	@$(BIN)/bft sim --seeds $(SEEDS) $(SIM_ARGS)

@@ -1,16 +1,19 @@
-"""`bft sim`: runs the deterministic simulator on many seeds, or on a single seed with the full trace."""
+"""`bft sim`: runs the deterministic simulator on many seeds, or tells and draws a single run."""
 
 from __future__ import annotations
 
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 import click
+from click.core import ParameterSource
 
+from bft.cli.gateways import needing_extra
 from bft.cli.options import Real
 from bft.cli.output import examples, print_json, print_table
 from bft.errors import ConfigurationError, ExitCode
@@ -18,19 +21,44 @@ from bft.errors import ConfigurationError, ExitCode
 if TYPE_CHECKING:
     from bft.sim.options import SimOptions
     from bft.sim.search.campaign import SeedResult, Summary
+    from bft.sim.story.selection import Cut, Story
+
+_FILE: Final = click.Path(dir_okay=False, path_type=Path)
+_PICTURES: Final = (".svg", ".pdf", ".png")
+
+
+class _Span(click.ParamType[range]):
+    """One number or FROM..TO with both ends included, converted to a range of `1 / per_unit`."""
+
+    name = "FROM..TO"
+
+    def __init__(self, per_unit: int) -> None:
+        self._per_unit = per_unit
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> range:
+        first, _, last = value.partition("..")
+        try:
+            span = range(round(float(first) * self._per_unit), round(float(last or first) * self._per_unit) + 1)
+        except (ValueError, OverflowError):
+            span = range(0)
+        if not span:
+            self.fail(f"expected a number, or two ascending ones as FROM..TO, got {value!r}", param, ctx)
+        return span
 
 
 @click.command(
     epilog=examples(
+        "bft sim --requests 1 --no-faults --behaviour 0=equivocate --draw run.svg",
         "bft sim --seeds 200",
         "bft sim --kind dense --seeds 2000 --fail-fast",
-        "bft sim --seed 123 -n 4",
+        "bft sim --seed 123 -n 4 --seqs 5..7",
+        "bft sim --seed 123 --kind dense --harm --shrink",
         "bft sim -n 7 --family partition --family crash",
     ),
 )
 @click.option("--seeds", default=200, show_default=True, type=click.IntRange(1), help="Number of seeds to run.")
 @click.option("--start", default=0, show_default=True, type=click.IntRange(0), help="The first seed.")
-@click.option("--seed", type=click.IntRange(0), help="Run a single seed, with the full trace.")
+@click.option("--seed", type=click.IntRange(0), help="Run a single seed, and tell its story.")
 @click.option(
     "-n",
     "--replicas",
@@ -56,12 +84,32 @@ if TYPE_CHECKING:
     metavar="N=NAME",
     help="Make replica N misbehave in every run, as in `bft cluster up`. May be repeated.",
 )
+@click.option(
+    "--no-faults",
+    is_flag=True,
+    help="Inject nothing except --behaviour: one client, and 1 ms for every message. Without --seeds, run once.",
+)
+@click.option("--requests", type=click.IntRange(1, 100_000), help="Number of requests of each client.")
+@click.option(
+    "--harm",
+    is_flag=True,
+    help="Check no single rule, and run on until correct replicas disagree, a client accepts a false result, or "
+    "progress ends. Also allows more than f behaviours.",
+)
+@click.option("--replay", type=_FILE, help="Run the options that --shrink has saved in this file.")
+@click.option(
+    "--draw", "picture", type=_FILE, help="Draw the run as a space-time diagram in this .svg, .pdf or .png file."
+)
+@click.option("--time", "times_ns", type=_Span(10**9), help="Show only these seconds of the run, such as 1.5..1.8.")
+@click.option("--seqs", type=_Span(1), help="Show only these sequence numbers, such as 7 or 5..9.")
+@click.option("--housekeeping", is_flag=True, help="Also show STATUS, checkpoints, retransmissions and the like.")
+@click.option("--trace", is_flag=True, help="With --seed: print every event and effect instead of the story.")
 @click.option("--budget", type=Real(0), help="Stop waiting for results after this many seconds.")
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
-@click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run and print it.")
+@click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run, tell it, and save it for --replay.")
 @click.option("--show-options", is_flag=True, help="Print the options that each seed generates, without running it.")
 @click.option("--jobs", default=0, type=click.IntRange(0), help="Number of processes. Default: one per core.")
-@click.option("--quiet", is_flag=True, help="With --seed: do not print the trace.")
+@click.option("--quiet", is_flag=True, help="With --seed: print only the result.")
 @click.option("--list-behaviours", is_flag=True, help="Print the catalogue of Byzantine behaviours and exit.")
 @click.option("--json", "as_json", is_flag=True, help="Print the results as JSON.")
 def sim(  # noqa: PLR0917 - click passes them by name
@@ -72,6 +120,15 @@ def sim(  # noqa: PLR0917 - click passes them by name
     kind: str | None,
     families: tuple[str, ...],
     behaviours: tuple[str, ...],
+    no_faults: bool,
+    requests: int | None,
+    harm: bool,
+    replay: Path | None,
+    picture: Path | None,
+    times_ns: range | None,
+    seqs: range | None,
+    housekeeping: bool,
+    trace: bool,
     budget: float | None,
     fail_fast: bool,
     shrink: bool,
@@ -87,53 +144,92 @@ def sim(  # noqa: PLR0917 - click passes them by name
     have ended, every request must complete, even though the Byzantine replicas keep misbehaving. In a timely run, every
     request must complete within the bound on delay, and no correct primary may time out.
 
-    If a property is violated, the command prints how to reproduce the violation and exits with 1.
+    If a property is violated, the command prints how to reproduce the violation and exits with 1. So it does if a
+    --behaviour never told a lie. If the code of your own behaviour fails, it prints the traceback and exits with 14.
     """
     from bft.sim.dense import dense_size
     from bft.sim.options import RunKind
     from bft.sim.search.campaign import Draw, run_seeds
+    from bft.sim.story.selection import Cut
 
     if list_behaviours:
         _print_behaviours(as_json=as_json)
         return ExitCode.OK
     if families and kind in (RunKind.TIMELY, RunKind.DENSE):
         raise click.UsageError(f"--family cannot be used with --kind {kind}, which has no families of faults")
+    _refuse_together("no_faults", "kind", "families")
+    _refuse_together("replay", "seed", "seeds", "sizes", "kind", "families", "behaviours", "no_faults", "requests")
     only = None
     if kind:
         only = RunKind(kind)
     elif families or behaviours:
         only = RunKind.FAULTS
-    chosen = Draw(_checked_families(families), only, _checked_behaviours(behaviours, sizes or (4,)))
+    liars = _checked_behaviours(behaviours, sizes or (4,))
+    chosen = Draw(_checked_families(families), only, liars, not no_faults, requests, harm)
+    if seed is None and (replay or (no_faults and not _is_given("seeds"))):
+        seed = start
 
-    def sizes_of(seed: int) -> Sequence[int]:
+    def options_of(seed: int) -> list[SimOptions]:
+        if replay is not None:
+            return [_read_options(replay, only_harm=harm)]
         default = dense_size(seed) if only is RunKind.DENSE else 4
-        return sizes or (default,)
+        return [chosen.options(seed, n) for n in sizes or (default,)]
 
     if show_options:
-        selected = range(start, start + seeds) if seed is None else [seed]
-        for each in selected:
-            for n in sizes_of(each):
-                click.echo(chosen.options(each, n).describe())
+        for each in range(start, start + seeds) if seed is None else [seed]:
+            click.echo("\n".join(options.describe() for options in options_of(each)))
         return ExitCode.OK
-    if seed is not None and shrink:
-        return _shrink_one(chosen.options(seed, sizes_of(seed)[0]), seconds=60.0 if budget is None else budget)
     if seed is not None:
-        return _show_one(chosen.options(seed, sizes_of(seed)[0]), quiet=quiet)
-    if shrink:
-        raise click.UsageError("--shrink requires --seed, which selects the run to minimise")
+        show = _shower(picture, is_quiet=quiet or trace)
+        options = options_of(seed)[0]
+        if shrink:
+            options = _shrunk(options, seconds=60.0 if budget is None else budget)
+        return _run_one(options, Cut(times_ns, seqs, housekeeping), show, is_traced=trace, liars=liars)
+    for name in ("shrink", "picture", "times_ns", "seqs", "housekeeping", "trace"):
+        if _is_given(name):
+            raise click.UsageError(f"{_flag(name)} requires a single run: select one with --seed")
     clusters = sizes if sizes or only is RunKind.DENSE else (4, 7)
-    return _run_campaign(
+    summary = _run_campaign(
         run_seeds(range(start, start + seeds), clusters, jobs=jobs, draw=chosen),
         total=seeds * max(1, len(clusters)),
         budget=budget,
         fail_fast=fail_fast,
         as_json=as_json,
     )
+    if summary.violations:
+        return ExitCode.FAILED
+    return _count_lies(liars, summary.lies, is_quiet=as_json)
+
+
+def _is_given(name: str) -> bool:
+    return click.get_current_context().get_parameter_source(name) is not ParameterSource.DEFAULT
+
+
+def _flag(name: str) -> str:
+    return next(option.opts[-1] for option in sim.params if option.name == name)
+
+
+def _refuse_together(name: str, *others: str) -> None:
+    for other in others:
+        if _is_given(name) and _is_given(other):
+            raise click.UsageError(f"{_flag(name)} cannot be used with {_flag(other)}")
+
+
+def _count_lies(liars: Sequence[tuple[int, str]], lies: Mapping[int, int], *, is_quiet: bool = False) -> int:
+    """Print how often each behaviour lied.  A run in which one never did shows nothing about it, so that fails."""
+    for replica, text in liars:
+        if not lies[replica]:
+            problem = f"replica {replica} never told a lie as {text}, so that behaviour was not tested"
+            click.echo(f"error: {problem}: check its methods' names, and the role that it needs", err=True)
+            return ExitCode.FAILED
+        if not is_quiet:
+            click.echo(f"replica {replica} told {lies[replica]:,} lies as {text}")
+    return ExitCode.OK
 
 
 def _run_campaign(
     running: Iterator[SeedResult], *, total: int, budget: float | None, fail_fast: bool, as_json: bool
-) -> int:
+) -> Summary:
     from bft.sim.search.campaign import Summary, within
 
     started = time.monotonic()
@@ -149,7 +245,7 @@ def _run_campaign(
             _print_json(summary)
         elif results:
             _print_summary(summary)
-    return ExitCode.FAILED if summary.violations else ExitCode.OK
+    return summary
 
 
 def _print_behaviours(*, as_json: bool) -> None:
@@ -181,18 +277,12 @@ def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
     return families or tuple(known)
 
 
-def _checked_behaviours(texts: tuple[str, ...], sizes: Sequence[int]) -> tuple[tuple[int, str], ...]:
+def _checked_behaviours(texts: Sequence[str], sizes: Sequence[int]) -> tuple[tuple[int, str], ...]:
     from bft.ops.running.lifecycle import parse_behaviours
-    from bft.sim.byzantine import parse
-
-    if not texts:
-        return ()
 
     try:
         behaviours = parse_behaviours(texts, range(min(sizes)))
-        for behaviour in behaviours.values():
-            parse(behaviour)
-    except (ConfigurationError, ValueError) as error:
+    except ConfigurationError as error:
         raise click.BadParameter(str(error), param_hint="--behaviour") from error
     return tuple(sorted(behaviours.items()))
 
@@ -216,48 +306,87 @@ def _print_json(summary: Summary) -> None:
     )
 
 
-def _shrink_one(options: SimOptions, *, seconds: float) -> int:
+def _read_options(path: Path, *, only_harm: bool) -> SimOptions:
+    from bft.sim.options import SimOptions
 
-    from bft.sim.search.shrinking import attempt, report_of, shrink
+    try:
+        options = SimOptions.decode(path.read_bytes())
+    except ValueError as error:
+        raise ConfigurationError(
+            f"could not replay {path}: {error}; expected a file that --shrink has saved"
+        ) from error
+    _checked_behaviours([f"{replica}={text}" for replica, text in options.byzantine], (options.n,))
+    return replace(options, only_harm=only_harm or options.only_harm)
+
+
+def _shrunk(options: SimOptions, *, seconds: float) -> SimOptions:
+    """Return the smallest run found that fails in the same way, and save it in the current directory."""
+    from bft.sim.search.shrinking import attempt, shrink
 
     failure = attempt(options)
     if failure is None:
         click.echo(f"seed {options.seed} with {options.n} replicas passes: there is nothing to shrink")
-        return ExitCode.OK
-    click.echo(f"VIOLATION {failure.violation.what} (event {failure.violation.event})")
+        return options
+    click.echo(f"shrinking: {failure.violation}", err=True)
     small = shrink(
         failure,
         seconds=seconds,
         progress=lambda found: click.echo(f"  still fails, at event {found.violation.event}", err=True),
     )
-    story = report_of(small)
-    click.echo(f"\nSMALLER {small.violation.what} (event {small.violation.event})")
-    click.echo("\nfaults, in order:" if story.script else "\nno faults")
-    for line in story.script:
-        click.echo(f"  {line}")
-    click.echo("\nhow it ended:")
-    for line in story.tail:
-        click.echo(f"  {line}")
-    click.echo(f"\nreplay: {small.violation.replay}")
-    return ExitCode.FAILED
+    path = Path(f"counterexample-{options.seed}.json")
+    path.write_bytes(small.options.encode())
+    click.echo(f"replay: bft sim --replay {path}")
+    return small.options
 
 
-def _show_one(options: SimOptions, *, quiet: bool) -> int:
+def _shower(picture: Path | None, *, is_quiet: bool) -> Callable[[Story], None] | None:
+    """Return what shows a story, if anything does.  This fails before the run if the picture cannot be drawn."""
+    from bft.sim.story.text import tell
 
+    if picture is None:
+        return None if is_quiet else lambda story: click.echo("\n".join(tell(story)))
+    if picture.suffix.lower() not in _PICTURES:
+        raise click.BadParameter(f"expected a name that ends in {', '.join(_PICTURES)}", param_hint="--draw")
+    with needing_extra("bench"):
+        from bft.sim.story.diagram import draw
+
+    def save(story: Story) -> None:
+        draw(story, picture)
+        click.echo(f"drew {len(story.messages)} messages in {picture}")
+
+    return save
+
+
+def _run_one(
+    options: SimOptions,
+    cut: Cut,
+    show: Callable[[Story], None] | None,
+    *,
+    is_traced: bool,
+    liars: Sequence[tuple[int, str]],
+) -> int:
     from bft.sim import simulation
+    from bft.sim.story.recording import Recording
+    from bft.sim.story.selection import Story
     from bft.sim.violation import Violation
 
-    click.echo(options.describe())
+    recording = Recording()
     try:
-        run = simulation.simulate(options, None if quiet else click.echo)
+        run = simulation.simulate(options, click.echo if is_traced else None, recording if show else None)
     except Violation as violation:
-        click.echo(f"VIOLATION {violation}")
+        try:
+            if show:
+                show(Story(recording, options, cut, violation))
+        finally:
+            click.echo(f"VIOLATION {violation}")
         return ExitCode.FAILED
+    if show:
+        show(Story(recording, options, cut))
     click.echo(
-        f"held: {run.events} events, {run.accepted} requests, {run.view_changes} view changes, "
-        f"{run.virtual_ns / 1e9:.1f} s of virtual time, accused {list(run.accused)}, trace {run.trace_hash}"
+        f"held: {run.events} events, {run.accepted} requests, view {run.view}, {run.virtual_ns / 1e9:.1f} s of "
+        f"virtual time, accused {list(run.accused)}, trace {run.trace_hash[:16]}"
     )
-    return ExitCode.OK
+    return _count_lies(liars, run.lies)
 
 
 def _with_progress(results: Iterator[SeedResult], total: int) -> Iterator[SeedResult]:

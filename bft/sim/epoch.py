@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Protocol
+from functools import partial
+from typing import Any, Protocol
 
 from bft.common.codec import QueryAnswer
 from bft.common.net.in_transit import LARGE_BYTES
@@ -19,6 +20,7 @@ from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.clients import LyingReplies
 from bft.sim.behaviours.combinators import Together
 from bft.sim.behaviours.conspiracy import Conspiracy
+from bft.sim.behaviours.lie_counter import LieKind, Receiver
 from bft.sim.checkers.invariants import Checker
 from bft.sim.clients.queries import Readers
 from bft.sim.liar import Liar, LiarsReplica
@@ -31,6 +33,7 @@ from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed
+from bft.sim.story.recording import Milestone, Recording, statement_in
 
 
 class World(Protocol):
@@ -40,6 +43,7 @@ class World(Protocol):
     network: SimulatedNetwork
     members: Members
     conspiracy: Conspiracy
+    recording: Recording | None
 
     def behaviour_of(self, text: str) -> Behaviour: ...
 
@@ -87,10 +91,14 @@ class Epoch(Carrier):
                 conspiracy=world.conspiracy,
                 members=world.members,
                 member_keys=member_keys,
+                recording=world.recording,
             )
             for address, replica in zip(addresses, (*range(options.n), *options.twins), strict=True)
         ]
         self.liar.hosts = self.hosts
+        if world.recording is not None:
+            for host in self.hosts:
+                host.lies.on_lie = partial(self._record_lie, world.recording, host)
         self.instances = [[host for host in self.hosts if host.id == replica] for replica in range(options.n)]
         self.readers = Readers(options, world.scheduler, registry, self.hosts)
         self._dialling = Dialling(options, world.scheduler, world.network, self.hosts, self._follow)
@@ -106,6 +114,17 @@ class Epoch(Carrier):
         if text is not None:
             return self._world.behaviour_of(text)
         return Behaviour() if replica in options.twins else None
+
+    def _record_lie(self, recording: Recording, host: Host, kind: LieKind, to: Receiver | None, message: Any) -> None:
+        if isinstance(to, int):
+            for target in self.instances[to]:
+                recording.on_lie(host.address, target.address, kind, message)
+        elif to is None:
+            recording.mark(host.address, Milestone.LIE, f"{kind} a batch, a read's answer or its own view")
+        elif to == "core":
+            recording.mark(host.address, Milestone.LIE, f"{kind} an incoming {type(statement_in(message)).__name__}")
+        elif message.client in recording.clients:
+            recording.on_lie(host.address, recording.clients[message.client], kind, message.reply)
 
     def _new_clock(self) -> SimulatedClock:
         chance = self._world.scheduler.random

@@ -195,8 +195,9 @@ class Liar:
         frame = self._registry.seal(message)
         for host in audience:
             for sender in [self.hosts[sender] for sender in senders]:
+                sender.lies.on_lie("invented", host.id, message)
                 if is_direct:
-                    host.receive(sender, frame)
+                    self._network.deliver_now(sender.address, host.address, host.receive, sender, frame)
                 else:
                     self._network.transmit(sender.address, host.address, host.receive, sender, frame, kind=frame.kind)
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass, replace
 from enum import StrEnum
 from typing import Any
+
+import msgspec
 
 from bft.execution.governance.versions import Versions
 from bft.protocol.parameters import Parameters
@@ -101,6 +103,7 @@ class SimOptions:
     clients: int = 3
     requests: int = 12  # per client
     operations: int = 2  # the maximum per request
+    only_puts: bool = False
     in_flight: int = 4  # concurrent requests per client
     think_ns: int = 300 * MS  # mean pause of a client before the next request
     queries: bool = False  # after each result a client also reads without ordering
@@ -128,10 +131,12 @@ class SimOptions:
     threshold: int = 1  # above 1, each correct client is a member, and the attackers one more: see `bft.sim.members`
 
     prologue: bool = False  # the faults begin only when there is a session, and the first change has been approved
+    quiet_start_ns: int = 0  # until then the clients only open their sessions, and no behaviour acts
     fault_phase_ns: int = 6 * SECOND
     liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, excluding message delays
     events_max: int = 3_000_000  # besides `events_per_second`
     delay_ns: int = QUICK_NS  # mean, one way
+    has_jitter: bool = True  # otherwise every message and every sync takes exactly its mean
     beat_ns: int = 0  # in a dense run all messages arrive, and all replicas run, at multiples of this; 0: not dense
     loss: float = 0.0
     duplicate: float = 0.0
@@ -194,11 +199,12 @@ class SimOptions:
     sabotage: Sabotage | None = None  # by the Byzantine replicas, active to the end
     keyed: bool = False  # real Ed25519 and the real codec; otherwise signatures are symbolic
     within_f: bool = True  # if False, more than f replicas may be faulty and safety is not checked
+    only_harm: bool = False  # check no single rule, and allow any number of faulty replicas: see `checkers.harm`
 
     def __post_init__(self) -> None:
         faulty = self.faulty | set(self.crash_stop)
         f = (self.n - 1) // 3
-        if self.within_f and len(faulty) > f:
+        if self.checks_rules and len(faulty) > f:
             raise ValueError(
                 f"too many faulty replicas: a cluster of {self.n} tolerates at most {f}, got {len(faulty)}"
             )
@@ -361,6 +367,29 @@ class SimOptions:
             tenants=draw_tenants(chance),
         )
 
+    @classmethod
+    def without_faults(cls, seed: int, n: int) -> SimOptions:
+        """Return the options of a textbook run: one client, and a network on which every message takes 1 ms."""
+        timeout_ns = Parameters(n=n).request_timeout_ns
+        return cls(
+            seed=seed,
+            n=n,
+            clients=1,
+            operations=1,
+            only_puts=True,
+            in_flight=1,
+            think_ns=50 * MS,
+            request_timeout_ns=timeout_ns,
+            view_change_timeout_ns=timeout_ns,
+            quiet_start_ns=3 * SECOND,
+            fault_phase_ns=0,
+            has_jitter=False,
+        )
+
+    @property
+    def checks_rules(self) -> bool:
+        return self.within_f and not self.only_harm
+
     @property
     def versions(self) -> Versions:
         """The initial execution versions: the oldest ones in a run with an upgrade, and otherwise bft's newest.
@@ -447,8 +476,25 @@ class SimOptions:
         return Parameters(n=self.n, **(small | dict(self.limits)))
 
     def describe(self) -> str:
-        """Format all options as a single line of Python source."""
-        return "SimOptions(" + ", ".join(f"{f.name}={_written(getattr(self, f.name))}" for f in fields(self)) + ")"
+        """Format the options that differ from the defaults as a single line of Python source."""
+        return _written(self)
+
+    def encode(self) -> bytes:
+        """Return the options that differ from the defaults as JSON."""
+        return msgspec.json.format(msgspec.json.encode(_given(self))) + b"\n"
+
+    @classmethod
+    def decode(cls, encoded: bytes) -> SimOptions:
+        """Read what `encode` has written.  Raises ValueError if it is invalid."""
+        try:
+            unknown = msgspec.json.decode(encoded, type=dict).keys() - {field.name for field in fields(cls)}
+            if unknown:
+                raise ValueError(f"unknown option {min(unknown)}")
+            options = msgspec.json.decode(encoded, type=cls)
+            typed = msgspec.convert({"n": options.n, **dict(options.limits)}, Parameters)
+            return replace(options, limits=tuple([(name, getattr(typed, name)) for name, _ in options.limits]))
+        except (msgspec.MsgspecError, AttributeError) as error:
+            raise ValueError(str(error)) from error
 
 
 def draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], ...]:
@@ -481,15 +527,16 @@ def _either(drawn: int, instead: int) -> int:
     return instead or drawn
 
 
+def _given(value: Any) -> dict[str, Any]:
+    """Return the fields of a dataclass that differ from their defaults."""
+    return {each.name: getattr(value, each.name) for each in fields(value) if getattr(value, each.name) != each.default}
+
+
 def _written(value: object) -> str:
     """Format the value as Python source, using only double quotes."""
     if isinstance(value, tuple):
         return "(" + "".join(f"{_written(item)}, " for item in value) + ")"
     if is_dataclass(value):
-        given = []
-        for field in fields(value):
-            held = getattr(value, field.name)
-            if held != field.default:
-                given.append(f"{field.name}={_written(held)}")
+        given = [f"{name}={_written(held)}" for name, held in _given(value).items()]
         return f"{type(value).__name__}({', '.join(given)})"
     return f'"{value}"' if isinstance(value, str) else repr(value)

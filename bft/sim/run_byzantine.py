@@ -11,6 +11,7 @@ import random
 import signal
 import sys
 import time
+from contextlib import chdir
 from functools import partial
 from pathlib import Path
 
@@ -38,9 +39,11 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m bft.sim.run_byzantine", description=__doc__.splitlines()[0])
     parser.add_argument("directory", type=Path)
     parser.add_argument("--behaviour", required=True, metavar="SPEC")
+    parser.add_argument("--from", dest="source", default=".", metavar="DIR", help="where to find a custom behaviour")
     options = parser.parse_args(arguments)
     try:
-        behaviour = parse_behaviour(options.behaviour)
+        with chdir(options.source):
+            behaviour = parse_behaviour(options.behaviour)
         config = load_replica(options.directory)
         key = config.read_public_key()
     except BftError as error:

@@ -30,16 +30,17 @@ from bft.protocol.rules.limits import TIMEOUTS
 from bft.replica.rounds.epoch_end import Succession
 from bft.sim.adversary import Adversary, Saboteur
 from bft.sim.behaviours.base import Behaviour
-from bft.sim.behaviours.combinators import Together
+from bft.sim.behaviours.combinators import OnSignal, Together, pull_trigger
 from bft.sim.behaviours.conspiracy import Conspiracy
+from bft.sim.behaviours.custom import BehaviourFailed
 from bft.sim.byzantine import parse
 from bft.sim.byzantine_clients import parse as parse_client
 from bft.sim.checkers.accountability import AccountabilityChecker
+from bft.sim.checkers.harm import HarmChecker
 from bft.sim.checkers.invariants import Checker
 from bft.sim.clients.correct import ByzantineClient, SimulatedClient
 from bft.sim.clients.watchers import Watchers
 from bft.sim.coverage import Occasion
-from bft.sim.dense import draw_dense
 from bft.sim.epoch import Epoch
 from bft.sim.faults import Faults
 from bft.sim.first_starts import FirstStarts
@@ -51,13 +52,14 @@ from bft.sim.machine.network import FIRST_CLIENT, Address, SimulatedNetwork
 from bft.sim.machine.observed_state import UPGRADE_PATH, UPGRADED
 from bft.sim.members import HOSTILE, Members
 from bft.sim.operator import Operator
-from bft.sim.options import RunKind, SimOptions
+from bft.sim.options import SimOptions
 from bft.sim.reconfiguration import draw_previous, following
 from bft.sim.rollout import Rollout
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.keyed import KeyedRegistry
 from bft.sim.signatures.symbolic import Registry, Sealed, symbolic_change
 from bft.sim.small_limits import replaced
+from bft.sim.story.recording import Milestone, Recording
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
 
@@ -88,6 +90,7 @@ class Run:
     view: int  # the highest at the end
     accused: tuple[int, ...]  # replicas against which a correct replica has evidence
     convicted: tuple[int, ...]  # replicas that the replicated state records as faulty
+    lies: dict[ReplicaId, int]  # for each replica that began with a behaviour
     rejections: Counter[str]
     coverage: dict[str, int]  # how often each bucket of `bft.sim.coverage` was seen
 
@@ -98,10 +101,16 @@ class Simulation:
     The attributes `options`, `hosts` and `checker` refer to the latest epoch.
     """
 
-    def __init__(self, options: SimOptions, show: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self, options: SimOptions, show: Callable[[str], None] | None = None, recording: Recording | None = None
+    ) -> None:
         self._first_options = options
         self.scheduler = scheduler = Scheduler(options.seed)
         self.network = SimulatedNetwork(scheduler, options)
+        self.recording = recording
+        if recording is not None:
+            recording.scheduler = scheduler
+            self.network.tap = recording.tap
         self.members = Members(
             clients=options.clients, threshold=options.threshold, store_bytes_max=options.store_bytes_max
         )
@@ -155,6 +164,8 @@ class Simulation:
 
     def _add_epoch(self, options: SimOptions, registry: Registry, addresses: Sequence[Address]) -> Epoch:
         checker_class = Checker if options.within_f else AccountabilityChecker
+        if options.only_harm:
+            checker_class = HarmChecker
         self.options = options
         self.checker = checker_class(options, registry, self.scheduler, self._trace, self.members)
         self.epochs.append(Epoch(self, options, registry, self.checker, addresses))
@@ -193,9 +204,12 @@ class Simulation:
             with self._scaled_down():
                 return self._run()
         except Violation as violation:
-            raise self._labelled(violation) from violation.__cause__
+            violation.event = self._events
+            raise
+        except BehaviourFailed:
+            raise
         except (Exception, StateDamage) as error:  # an exception out of a core is a finding like any other
-            raise self._labelled(self._violation(f"{type(error).__name__}: {error}")) from error
+            raise self._violation(f"{type(error).__name__}: {error}") from error
 
     def _scaled_down(self) -> AbstractContextManager[None]:
         """Put the run's small limits in force.  A run that has any also checks the state tree."""
@@ -211,12 +225,6 @@ class Simulation:
     def _events(self) -> int:
         return sum(epoch.checker.events for epoch in self.epochs)
 
-    def _labelled(self, violation: Violation) -> Violation:
-        violation.event = self._events
-        violation.options = self._first_options.describe()
-        violation.replay = replay_command(self._first_options)
-        return violation
-
     def _begin(self) -> None:
         options = self.options
         scheduler = self.scheduler
@@ -225,6 +233,8 @@ class Simulation:
             scheduler.after(chance.randrange(options.beat_ns or 100 * MS), host.start)
         for client in self.clients:
             scheduler.at(chance.randrange(3 * options.beat_ns or 200 * MS), client.start)
+        if options.quiet_start_ns:
+            scheduler.at(options.quiet_start_ns - 1, self._begin_misbehaving)
         self._first_starts.start()
         self._faults.keep_back_latecomers()
         self._watchers.start()
@@ -241,6 +251,11 @@ class Simulation:
             scheduler.after(chance.randrange(options.fault_phase_ns), self._change_settings)
         if options.beat_ns:
             self._look_around()
+
+    def _begin_misbehaving(self) -> None:
+        for host in self.hosts:
+            if host.behaviour is not None:
+                pull_trigger(host.behaviour)
 
     def _run_prologue(self) -> None:
         """Run without faults until the cluster is working.  A short run often gets nowhere if faults start earlier."""
@@ -281,9 +296,11 @@ class Simulation:
             self._finish_rollout()
         if self.members.are_several and options.byzantine_clients:
             self._change_policy()
+        self._check_history()
+        if options.only_harm:
+            return self._report()
         self._check_convictions(self.epochs[-1], max(self._cores, key=lambda core: core.last_executed))
         self._check_errors()
-        self._check_history()
         run = self._report()
         if not options.beat_ns or options.seed % _JOURNAL_EVERY == 0:
             self._check_journal()
@@ -307,7 +324,7 @@ class Simulation:
     def _await(self, trouble: Callable[[], str]) -> None:
         """Run until `trouble` reports nothing.  Each problem has its own deadline, since long journals take longer."""
         deadlines_ns: dict[str, int] = {}
-        while self.options.within_f and (found := trouble()):
+        while self.options.checks_rules and (found := trouble()):
             if self.scheduler.now_ns >= deadlines_ns.setdefault(found, self.scheduler.now_ns + _JOURNAL_TIMEOUT_NS):
                 raise self._violation(found)
             self.scheduler.run_until(self.scheduler.now_ns + self._pause_ns)
@@ -392,7 +409,7 @@ class Simulation:
         before = self.epochs[epoch.number - 1].convicted if epoch.number else set()
         kept = {new for new, old in enumerate(epoch.options.parameters.begins.previous) if old in before}
         epoch.convicted = set(core.convictions)
-        if not kept <= epoch.convicted <= kept | epoch.checker.accused:
+        if epoch.options.checks_rules and not kept <= epoch.convicted <= kept | epoch.checker.accused:
             raise self._violation(
                 f"the convicted replicas {sorted(epoch.convicted)} do not match the evidence "
                 f"and the convictions carried over from the previous epoch, {sorted(kept)}"
@@ -553,7 +570,7 @@ class Simulation:
         """Return whether a key has yet to expire under a correct primary.  A faulty one may withhold empty batches."""
         time = self.checker.time
         hosts = self.correct
-        if not time.has_leases:
+        if not (time.has_leases and self.options.checks_rules):
             return False
         time.check_leases(max(hosts, key=lambda host: host.executor.last_executed), is_news=False)
         return time.has_leases and self._has_correct_primary
@@ -575,7 +592,7 @@ class Simulation:
         """Check that no quorum in any epoch could answer a fast read from a state without an acknowledged write."""
         for epoch in self.epochs:
             stale = epoch.stale_readers(self._acknowledged)
-            if len(stale) >= epoch.quorums.quorum and self.options.within_f:
+            if len(stale) >= epoch.quorums.quorum and self.options.checks_rules:
                 raise self._violation(
                     f"replicas {stale} could answer a fast read from a state "
                     f"that is missing acknowledged batch {self._acknowledged}"
@@ -634,9 +651,13 @@ class Simulation:
             view=max(core.view for core in cores),
             convicted=tuple(cores[0].convictions),
             accused=tuple(sorted({evidence.accused for core in cores for evidence in core.evidence})),
+            lies={replica: self._lies_of(replica) for replica, _ in self._first_options.byzantine},
             rejections=sum([checker.rejections for checker in checkers], Counter()),
             coverage=dict(coverage),
         )
+
+    def _lies_of(self, address: Address) -> int:
+        return sum(host.lies.total for epoch in self.epochs for host in epoch.hosts if host.address == address)
 
     # --- the clients' connections
 
@@ -697,10 +718,15 @@ class Simulation:
         sabotage = self.options.sabotage
         if sabotage is not None:
             return Together(Saboteur(sabotage, self._adversary, self.scheduler), parse(text))
-        return parse(text)
+        return OnSignal(parse(text)) if self.options.quiet_start_ns else parse(text)
 
     def _on_accepted(self, client: SimulatedClient, request: Request, accepted: AcceptedOutcome) -> None:
-        self._note(f"client {request.client[:4].hex()} has the outcome of {request.session}/{request.number}")
+        what = f"client {request.client[:4].hex()} has the outcome of {request.session}/{request.number}"
+        self._trace.note(self.scheduler.now_ns, what)
+        if self.recording is not None:
+            self.recording.mark(
+                FIRST_CLIENT + client.index, Milestone.ACCEPTED, "accepted a result of", seq=accepted.outcome.seq
+            )
         epoch = self._epoch_of[client]
         options = self._first_options
         epoch.checker.on_accepted(request, accepted)
@@ -720,6 +746,8 @@ class Simulation:
 
     def _note(self, what: str) -> None:
         self._trace.note(self.scheduler.now_ns, what)
+        if self.recording is not None:
+            self.recording.mark(None, Milestone.FAULT, what)
 
 
 def _position(host: Host, core: Replica) -> str:
@@ -728,35 +756,13 @@ def _position(host: Host, core: Replica) -> str:
     return f"{host.id} in epoch {host.parameters.begins.epoch}: {view} {progress}".rstrip()
 
 
-def replay_command(options: SimOptions) -> str:
-    """Return a shell command that repeats the run: `bft sim` if the seed draws these options, otherwise `python -c`."""
-    seed = options.seed
-    n = options.n
-    command = f"bft sim --seed {seed} -n {n}"
-    if options.beat_ns:
-        kind = RunKind.DENSE
-        drawn = draw_dense(seed, n)
-    elif options.timely:
-        kind = RunKind.TIMELY
-        drawn = SimOptions.draw_timely(seed, n)
-    else:
-        kind = RunKind.FAULTS
-        drawn = SimOptions.draw(seed, n)
-    if options == drawn:
-        return command if kind is RunKind.of(seed) else f"{command} --kind {kind}"
-    if options.families and options == SimOptions.draw(seed, n, options.families):
-        return command + "".join(f" --family {family}" for family in options.families)
-    imports = "from bft.protocol.parameters import *; from bft.sim.attacks import *; from bft.sim.simulation import *"
-    return f"python -c '{imports}; simulate({options.describe()}, print)'"
-
-
-def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> Run:
+def simulate(options: SimOptions, show: Callable[[str], None] | None = None, recording: Recording | None = None) -> Run:
     """Run a simulation and return its results.  If `show` is given, it is called with one line for each event.
 
-    Raises `Violation` if a property does not hold.  The exception includes the options and a command to replay the run.
+    Raises `Violation` if a property does not hold, and `BehaviourFailed` if a user's own behaviour fails.
     """
     with gc_disabled():
-        return Simulation(options, show).run()
+        return Simulation(options, show, recording).run()
 
 
 @contextmanager

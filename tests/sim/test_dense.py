@@ -88,13 +88,12 @@ def fails_alone(options) -> bool:
     return attempt(calm(options.seed, questions=1)) is not None
 
 
-def test_a_failing_run_reports_its_replay_command_and_shrinks_to_the_essential_fault(monkeypatch):
+def test_a_failing_run_shrinks_to_the_essential_fault(monkeypatch):
     monkeypatch.setattr(Operator, "ask", lambda *_: 1 // 0)
     drawn = (draw_dense(seed, 4) for seed in range(500))
     options = next(each for each in drawn if each.questions and each.holds and each.crashes and fails_alone(each))
     failure = attempt(options)
     assert failure is not None
-    assert failure.violation.replay == f"bft sim --seed {options.seed} -n 4 --kind dense"
     left = shrink(failure, seconds=float("inf")).options
     assert left.questions
     assert (left.holds, left.crashes) == (0, 0)

@@ -15,9 +15,8 @@ def lies_of(replica: int, text: str) -> dict[LieSubject, LieCounts]:
     simulation = Simulation(SimOptions(seed=1, requests=4, fault_phase_ns=SECOND, byzantine=((replica, text),)))
     core = simulation.hosts[replica].core
     assert isinstance(core, ByzantineReplica)
-    core.count_lies(lambda: simulation.scheduler.now_ns / SECOND)
     simulation.watch(0)
-    return core.misbehaviour() or {}
+    return core.misbehaviour()
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 from bft.protocol.quorum import Quorums
 from bft.sim.checkers.invariants import Checker
 from bft.sim.options import Family, SimOptions
-from bft.sim.search.shrinking import attempt, report_of, shrink
+from bft.sim.search.shrinking import attempt, shrink
 from bft.sim.simulation import simulate
 
 pytestmark = pytest.mark.sim
@@ -38,9 +38,6 @@ def test_a_failure_caused_by_a_crash_shrinks_to_a_single_crash(crash_is_forbidde
     assert left.crashes - sum(name.startswith("crash ") for name in left.omitted) == 1
     assert (left.partitions, left.pauses, left.loss, left.clock_steps, left.byzantine_clients) == (0, 0, 0.0, 0, ())
     assert (left.clients, left.requests) == (1, 1)
-    story = report_of(small)
-    assert len(story.script) == 1
-    assert "crash" in story.script[0]
     assert attempt(left) is not None
 
 

@@ -9,7 +9,7 @@ from bft.sim.attacks import RequestStream, Sabotage
 from bft.sim.options import RunKind, SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.search.campaign import Draw
-from bft.sim.simulation import replay_command, simulate
+from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
 from tests.helpers.seeds import some_of
 
@@ -115,12 +115,6 @@ def test_sending_and_executing_take_time(stream, slower):
 def test_every_third_seed_of_a_campaign_is_a_timely_run_by_default():
     assert [Draw(()).options(seed, 4).timely for seed in range(6)] == [False, False, True] * 2
     assert all(Draw((), RunKind.TIMELY).options(seed, 4).timely for seed in range(3))
-
-
-def test_the_replay_command_includes_the_run_kind_only_when_needed():
-    assert replay_command(SimOptions.draw_timely(2, 4)) == "bft sim --seed 2 -n 4"
-    assert replay_command(SimOptions.draw_timely(3, 4)) == "bft sim --seed 3 -n 4 --kind timely"
-    assert replay_command(SimOptions.draw(2, 4)) == "bft sim --seed 2 -n 4 --kind faults"
 
 
 def test_attack_plans_are_printed_as_valid_python_source():

@@ -8,13 +8,14 @@ import pytest
 from bft.consensus.effects import CheckpointTaken, LeftView, Stable
 from bft.consensus.ordering import Ordering
 from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
+from bft.sim.dense import draw_dense
 from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.symbolic import Registry, SymbolicSigner
-from bft.sim.simulation import replay_command, simulate
+from bft.sim.simulation import simulate
 
 
 def stable(seq):
@@ -122,17 +123,10 @@ def test_every_fault_family_appears_in_some_seeds_but_not_in_all():
     assert not set.intersection(*drawn)
 
 
-def test_the_replay_command_includes_the_seed_and_any_chosen_fault_families():
-    assert replay_command(SimOptions.draw(3, 4)) == "bft sim --seed 3 -n 4"
-    some = SimOptions.draw(3, 4, (Family.LOSS, Family.CRASH, Family.PAUSE))
-    assert replay_command(some).startswith("bft sim --seed 3 -n 4 --family ")
-
-
-def test_the_replay_command_reproduces_hand_written_options():
-    options = SimOptions(seed=5, n=4, byzantine=((0, "silent"),), delay_ns=2 * MS)
-    expression = replay_command(options).split("simulate(")[1].removesuffix(", print)'")
-    assert eval(expression, {"SimOptions": SimOptions}) == options  # noqa: S307 - our own text
-    assert simulate(options).trace_hash == simulate(options).trace_hash
+@pytest.mark.parametrize("draw", [SimOptions.draw, SimOptions.draw_timely, draw_dense])
+def test_options_are_the_same_after_saving_and_reading_them(draw):
+    for options in (draw(seed, 7) for seed in range(30)):
+        assert SimOptions.decode(options.encode()) == options
 
 
 @pytest.mark.slow

@@ -254,7 +254,9 @@ def start(
         raise EnvironmentFailure(
             f"replica {replica} is already running without this behaviour; stop it first with `{stop}`"
         )
-    return launcher.start(directory, BYZANTINE_MODULE, ("--behaviour", behaviour), environment)
+    return launcher.start(
+        directory, BYZANTINE_MODULE, ("--behaviour", behaviour, "--from", str(Path.cwd())), environment
+    )
 
 
 def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> None:

@@ -14,7 +14,6 @@ silent@signal  silent@after=2.5  silent@8s..12s   on_signal(silent), after(2.5s,
 
 from __future__ import annotations
 
-import importlib
 import math
 import re
 from collections.abc import Callable
@@ -23,6 +22,7 @@ from functools import partial
 from typing import NoReturn
 
 from bft.sim.behaviours import combinators as c
+from bft.sim.behaviours import custom
 from bft.sim.behaviours.base import MS, SECOND, Behaviour
 from bft.sim.behaviours.catalogue import BY_NAME
 from bft.sim.behaviours.context import BehaviourContext
@@ -47,6 +47,7 @@ def parse(text: str) -> Behaviour:
     """Parse `text` and return the behaviour it describes.
 
     Raises ValueError if the text is invalid.  The message is a single line that shows the expected form.
+    Raises `custom.BehaviourFailed` if the code of a custom behaviour fails.
     """
     return _Parser(text).behaviour_alone()
 
@@ -129,17 +130,11 @@ class _Parser:
         return entry.make(**settings)
 
     def _custom(self, name: str) -> Behaviour:
-        """Import and instantiate a behaviour from outside the catalogue, given as "package.module:Class"."""
-        module, _, class_name = name.partition(":")
+        settings = self._settings()
         try:
-            behaviour = getattr(importlib.import_module(module), class_name)(**self._settings())
-        except ModuleNotFoundError as error:
-            self._fail(f"{error}; add the module's directory to PYTHONPATH")
-        except (ImportError, AttributeError, TypeError) as error:
-            self._fail(f"could not create {name}: {error}")
-        if not isinstance(behaviour, Behaviour):
-            self._fail(f"{name} is not a subclass of bft.sim.byzantine.Behaviour")
-        return behaviour
+            return custom.load(name, settings)
+        except ValueError as error:
+            self._fail(str(error))
 
     def _settings(self) -> dict[str, int]:
         opened = self._next

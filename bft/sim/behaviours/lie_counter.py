@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from bft.common.config.status import LieCounts, LieSubject
 from bft.consensus.effects import Broadcast, Effect, Send, SendReply
@@ -18,6 +18,7 @@ from bft.protocol.messages import Authenticated, Checkpoint, Commit, Prepare, Pr
 from bft.sim.behaviours.base import Behaviour
 
 LieKind: TypeAlias = Literal["altered", "delayed", "dropped", "invented"]
+Receiver: TypeAlias = ReplicaId | Literal["clients", "core"]
 
 _MISSING_MAX: Final = 8192  # per stream; an older message stays counted as dropped
 _SUBJECTS: Final[dict[type, LieSubject]] = {
@@ -30,7 +31,7 @@ _SUBJECTS: Final[dict[type, LieSubject]] = {
 
 class _Stream(NamedTuple):
     subject: LieSubject
-    receiver: ReplicaId | Literal["clients", "core"]  # clients share their streams, because their number is unbounded
+    receiver: Receiver  # clients share their streams, because their number is unbounded
     message_type: type
 
 
@@ -38,6 +39,8 @@ class LieCounter:
     """The lies of one behaviour, counted once for each receiver.  `clock` returns the time in seconds."""
 
     def __init__(self, behaviour: Behaviour, clock: Callable[[], float]) -> None:
+        #: Called for each lie with its receiver and its message, or with None for a batch or an answer.
+        self.on_lie: Callable[[LieKind, Receiver | None, Any], None] = lambda *_: None
         self._behaviour = behaviour
         self._clock = clock
         self._counts: defaultdict[LieSubject, Counter[LieKind]] = defaultdict(Counter)
@@ -51,6 +54,11 @@ class LieCounter:
         return sum(counts.total() for counts in self._counts.values())
 
     def add(self, subject: LieSubject, kind: LieKind, count: int = 1) -> None:
+        """Count a lie that `compare` cannot see."""
+        self._count(subject, kind, count)
+        self.on_lie(kind, None, None)
+
+    def _count(self, subject: LieSubject, kind: LieKind, count: int = 1) -> None:
         now = self._clock()
         self._counts[subject][kind] += count
         self._first_time.setdefault(subject, now)
@@ -64,24 +72,26 @@ class LieCounter:
             return
         expected = _messages(honest, peers)
         found = _messages(actual, peers)
-        for stream, fingerprint in (expected - found).elements():
-            self._missing[stream].append(fingerprint)
-            self.add(stream.subject, "dropped")
-        for stream, fingerprint in (found - expected).elements():
-            self._on_unexpected(stream, fingerprint)
+        for stream, message in (expected - found).elements():
+            self._missing[stream].append(hash(message))
+            self._count(stream.subject, "dropped")
+            self.on_lie("dropped", stream.receiver, message)
+        for stream, message in (found - expected).elements():
+            kind = self._explain(stream, hash(message))
+            self._count(stream.subject, kind)
+            self.on_lie(kind, stream.receiver, message)
 
-    def _on_unexpected(self, stream: _Stream, fingerprint: int) -> None:
+    def _explain(self, stream: _Stream, fingerprint: int) -> LieKind:
+        """Match an unexpected message with a missing one, which then no longer counts as dropped."""
         missing = self._missing[stream]
         if not missing:
-            self.add(stream.subject, "invented")
-            return
+            return "invented"
         self._counts[stream.subject]["dropped"] -= 1
         if fingerprint in missing:
             missing.remove(fingerprint)
-            self.add(stream.subject, "delayed")
-        else:
-            missing.pop()
-            self.add(stream.subject, "altered")
+            return "delayed"
+        missing.pop()
+        return "altered"
 
     def report(self, peers: Sequence[ReplicaId]) -> dict[LieSubject, LieCounts]:
         """Return the counts so far.  The messages that the behaviour is still holding back count as delayed."""
@@ -102,21 +112,20 @@ class LieCounter:
         }
 
 
-def _messages(items: Iterable[Effect | Event], peers: Sequence[ReplicaId]) -> Counter[tuple[_Stream, int]]:
-    """Return the stream and the hash of each message, with a broadcast split into one message for each peer."""
-    found: Counter[tuple[_Stream, int]] = Counter()
+def _messages(items: Iterable[Effect | Event], peers: Sequence[ReplicaId]) -> Counter[tuple[_Stream, Any]]:
+    """Return each message with its stream, and with a broadcast split into one message for each peer."""
+    found: Counter[tuple[_Stream, Any]] = Counter()
     for item in items:
         if isinstance(item, Send | Broadcast):
             message_type = _type_of(item.message)
-            fingerprint = hash(item.message)
             receivers = [item.to] if isinstance(item, Send) else peers
             for receiver in receivers:
-                found[_Stream(_SUBJECTS.get(message_type, "other"), receiver, message_type), fingerprint] += 1
+                found[_Stream(_SUBJECTS.get(message_type, "other"), receiver, message_type), item.message] += 1
         elif isinstance(item, SendReply):
-            found[_Stream("replies", "clients", type(item.reply)), hash(item)] += 1
+            found[_Stream("replies", "clients", type(item.reply)), item] += 1
         elif isinstance(item, Received | ClientRequest):
             message = item.message if isinstance(item, Received) else item.request
-            found[_Stream("other", "core", _type_of(message)), hash(message)] += 1
+            found[_Stream("other", "core", _type_of(message)), message] += 1
     return found
 
 

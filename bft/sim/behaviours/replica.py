@@ -31,7 +31,7 @@ class ByzantineReplica(Replica):
     does not ask its peers for its earlier statements: it would receive the behaviour's lies and conclude that its disk
     had been lost.
 
-    If `lies` is given, it counts everything that the behaviour changes.  Hiding the evidence is not counted.
+    `lies` counts everything that the behaviour changes.  Hiding the evidence is not counted.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class ByzantineReplica(Replica):
         key: ClientKey = b"",
         conspiracy: Conspiracy | None = None,
         wal: WrittenBatches | None = None,
-        lies: LieCounter | None = None,
+        lies: LieCounter,
     ) -> None:
         super().__init__(id=id, parameters=parameters, signer=signer, executor=executor, state=state, wal=wal)
         self._behaviour = behaviour
@@ -68,14 +68,9 @@ class ByzantineReplica(Replica):
             return wake_ns if own_ns is None else own_ns
         return min(own_ns, wake_ns)
 
-    def count_lies(self, clock: Callable[[], float]) -> LieCounter:
-        """Count the lies from now on, and return the counter.  An ordinary simulation does not spend time on this."""
-        self._lies = LieCounter(self._behaviour, clock)
-        return self._lies
-
-    def misbehaviour(self) -> dict[LieSubject, LieCounts] | None:
-        """Return the lies so far for the replica's status, or None if they are not counted."""
-        return None if self._lies is None else self._lies.report(self._receivers)
+    def misbehaviour(self) -> dict[LieSubject, LieCounts]:
+        """Return the lies so far, for the replica's status."""
+        return self._lies.report(self._receivers)
 
     def step(self, event: Event, now: Instant) -> list[Effect]:
         return self._behave(super().step, event, now)
@@ -91,9 +86,8 @@ class ByzantineReplica(Replica):
         if self._hides and isinstance(event, Start) and not event.amnesiac:
             event = Start()
         events = list(self._behaviour.hear(event, self._look(now)))
-        if self._lies is not None:
-            self._lies.compare([event], events, self._receivers)
-            self._was_asked_to_transfer |= isinstance(event, TransferLeadership)
+        self._lies.compare([event], events, self._receivers)
+        self._was_asked_to_transfer |= isinstance(event, TransferLeadership)
         for heard in events:
             if not (self._hides and self._incriminates(heard)):
                 effects += take(heard, now)
@@ -102,8 +96,6 @@ class ByzantineReplica(Replica):
     def _say(self, effects: list[Effect], now: Instant) -> list[Effect]:
         if self._hides:
             effects = self._without_own_evidence(effects)
-        if self._lies is None:
-            return self._behaviour.transform(effects, self._look(now))
         actual = self._behaviour.transform(list(effects), self._look(now))
         self._lies.compare(effects, actual, self._receivers)
         if not self._was_asked_to_transfer and any(map(_transfers_leadership, effects)):
@@ -113,7 +105,7 @@ class ByzantineReplica(Replica):
     def _next_batch(self, proofs: tuple[Evidence, ...]) -> Batch:
         honest = super()._next_batch(proofs)
         batch = self._behaviour.propose(honest, self._look(Instant(self._context.now_ns, self._context.wall_ns)))
-        if self._lies is not None and batch != honest:
+        if batch != honest:
             is_emptied = honest.size and not batch.size  # the core then has nothing to propose
             self._lies.add("proposals", "dropped" if is_emptied else "altered", len(self._receivers))
         return batch
@@ -166,13 +158,13 @@ def _transfers_leadership(effect: Effect) -> bool:
 class ByzantineState(ReplicatedState):
     """The replicated state of a Byzantine replica, whose fast reads and watches pass through the behaviour."""
 
-    def __init__(self, service: StateMachine, behaviour: Behaviour, lies: LieCounter | None = None) -> None:
+    def __init__(self, service: StateMachine, behaviour: Behaviour, lies: LieCounter) -> None:
         super().__init__(service)
         self.reads = _ByzantineReads(self._workspace, behaviour, lies)
 
 
 class _ByzantineReads(Reads):
-    def __init__(self, workspace: Workspace, behaviour: Behaviour, lies: LieCounter | None) -> None:
+    def __init__(self, workspace: Workspace, behaviour: Behaviour, lies: LieCounter) -> None:
         super().__init__(workspace)
         self._behaviour = behaviour
         self._lies = lies
@@ -190,7 +182,7 @@ class _ByzantineReads(Reads):
         if self._is_ordered:
             return honest
         answer = self._behaviour.answer(operation, honest)
-        if self._lies is not None and answer != honest:
+        if answer != honest:
             self._lies.add("replies", "altered")
         return answer
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from bft.client.protocol.collector import AcceptedOutcome
 from bft.consensus.effects import Effect, EvidenceFound, Executed, Record
 from bft.consensus.events import Event
-from bft.protocol.messages import Digest, ReplicaId, Seq
+from bft.protocol.messages import Digest, ReplicaId, Request, Seq
 from bft.sim.checkers.invariants import Checker
 from bft.sim.machine.hosts import Host
 
@@ -55,7 +56,7 @@ class AccountabilityChecker(Checker):
     def on_restart(self, host: Host) -> None:
         host.state.operations.applied.clear()
 
-    def on_accepted(self, *_: Any) -> None:
+    def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
         pass
 
     def on_closed(self, *_: Any) -> None:

@@ -198,7 +198,7 @@ class Checker(HostObserver):
     # --- the hosts' notifications
 
     def checks_for(self, host: Host) -> ProcessChecks | None:
-        if host.correct and self._options.within_f:
+        if host.correct and self._options.checks_rules:
             self._processes[host.id] = ProcessChecks(host, self._facts)
         return self._processes.get(host.id)
 

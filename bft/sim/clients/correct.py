@@ -181,7 +181,10 @@ class SimulatedClient:
         self._is_open = True
         if self._former_key is not None:
             self._govern(RequestKind.REVOKE, self._authority.revocations())
-        self._next()
+        if self._scheduler.now_ns < self._options.quiet_start_ns:
+            self._scheduler.at(self._options.quiet_start_ns, self._next)
+        else:
+            self._next()
 
     def _new_program(self, key: ClientKey) -> Program:
         return Program(

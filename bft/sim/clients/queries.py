@@ -81,8 +81,17 @@ class Readers:
         elif host.up:
             correct = [other for other in self._hosts if other.correct and other.up]
             if correct:
-                lie = self._lie(sorted([other.read(self._operation, attempt.client) for other in correct]))
-                self._send_answer(attempt, host.id, *lie)
+                answers = sorted([other.read(self._operation, attempt.client) for other in correct])
+                lie = self._lie(answers)
+                self._send_answer(attempt, host.id, *self._own_lie(host, *answers[-1]) or lie)
+
+    def _own_lie(self, host: Host, seq: Seq, honest: bytes) -> tuple[Seq, bytes] | None:
+        """Return the answer of the replica's behaviour, unless that tells the truth."""
+        told = honest if host.behaviour is None else host.behaviour.answer(self._operation, honest)
+        if told == honest:
+            return None
+        host.lies.add("replies", "altered")
+        return seq, told
 
     def on_sent(self, replica: ReplicaId, answer: QueryAnswer) -> None:
         """Deliver an answer that a correct replica has sent."""
@@ -109,7 +118,7 @@ class Readers:
         attempt.delivered.add(replica, seq, result)
         if decided := collector.add(replica, seq, (result,), (0,)):
             _, accepted = decided[0]
-            if objection := attempt.delivered.objection_to(accepted):
+            if self._options.checks_rules and (objection := attempt.delivered.objection_to(accepted)):
                 raise Violation(objection, event=0, now_ns=self._scheduler.now_ns)  # the simulation fills in the event
             answer = decode_result(accepted.removesuffix(attempt.padding))
             if isinstance(answer, Ok):  # otherwise the client may not read the keys

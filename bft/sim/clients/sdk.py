@@ -152,7 +152,7 @@ class Program:
         """Submit the operations together, and pass each call to `then` once it has a result or an error."""
 
         def on_done(call: Call) -> None:
-            if isinstance(call.error, ReplicasDisagree) and self._options.within_f:
+            if isinstance(call.error, ReplicasDisagree) and self._options.checks_rules:
                 self._fail(f"a client wrongly reported a disagreement: {call.error}")
             self._scheduler.after(0, then, call)
 
@@ -233,7 +233,7 @@ class Program:
                 replies.append(answer)
         if replies:
             self.dispatcher.on_replies(sender, replies, self._now_s)
-        if isinstance(self.dispatcher.failure, RolledBack) and self._options.within_f:
+        if isinstance(self.dispatcher.failure, RolledBack) and self._options.checks_rules:
             self._fail(f"a client wrongly reported a rollback: {self.dispatcher.failure}")
         if self._on_closed is not None and not self.dispatcher.in_flight:
             self._scheduler.after(0, self._on_closed)
@@ -250,7 +250,7 @@ class Program:
 
     def _check_accepted(self, exchange: Exchange, accepted: AcceptedOutcome) -> None:
         outcome = accepted.outcome
-        if objection := self._delivered.objection_to(outcome):
+        if self._options.checks_rules and (objection := self._delivered.objection_to(outcome)):
             self._fail(objection)
         if outcome.request_digest != exchange.request.digest:
             self._fail("a client accepted the outcome of another request")

@@ -44,6 +44,8 @@ class Workload:
             self._key = b"key-%d" % self._random.randrange(KEYS)
         key = self._key
         (kind,) = self._random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
+        if self._options.only_puts:
+            return PutAction(key, tag)
         if kind == "list":
             return RangeAction(b"key-", b"key-~" + tag)
         if kind == "get":

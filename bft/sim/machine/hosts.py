@@ -30,6 +30,7 @@ from bft.replica.rounds.prober import PROBE_INTERVAL_NS
 from bft.replica.rounds.rounds import PausedRounds, Rounds
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.conspiracy import Conspiracy
+from bft.sim.behaviours.lie_counter import LieCounter
 from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.disk import Saved, SimulatedDisk
@@ -41,8 +42,9 @@ from bft.sim.machine.releases import ProcessReleases
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
-from bft.sim.scheduler import Scheduler
+from bft.sim.scheduler import SECOND, Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
+from bft.sim.story.recording import Recording
 from bft.sim.typed_service import PREDECESSOR, SUCCESSOR, Release
 
 AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)
@@ -142,12 +144,14 @@ class Host:
         conspiracy: Conspiracy,
         members: Members,
         member_keys: MemberKeys,
+        recording: Recording | None,
     ) -> None:
         self.id = replica
         self.address = address
         self.member = members.of_clients[0]
         self.behaviour = behaviour
         self.correct = behaviour is None
+        self.lies = LieCounter(behaviour or Behaviour(), lambda: scheduler.now_ns / SECOND)
         self.disk = SimulatedDisk()
         self.disk_use = AMPLE_DISK  # set by the faults, regardless of what is written
         self.incarnation = 0
@@ -173,6 +177,7 @@ class Host:
         self._scheduler = scheduler
         self._carrier = carrier
         self._observer = observer
+        self._recording = recording
         self._registry = registry
         self._signer = SymbolicSigner(registry, replica)
         self._new_clock = clock
@@ -260,6 +265,7 @@ class Host:
                 chance=self._behaviour_random,
                 key=self.key,
                 conspiracy=self._conspiracy,
+                lies=self.lies,
             )
         self.executor = ObservedExecutor(self.parameters, self._member_keys, self.state)
         if self.has_wrong_code:
@@ -327,6 +333,8 @@ class Host:
         self.is_serving = True
         self.refuses_connections = False
         self._checks = self._observer.checks_for(self)
+        if self._recording is not None:
+            self._recording.on_up(self.address)
         self._guarded(self.rounds.start, start)
         if self.up:
             self._carrier.on_started(self)
@@ -356,6 +364,8 @@ class Host:
         self.incarnation += 1
         self._observer.on_durable(self, self.disk.crash(self._scheduler.random))
         self.disk.journal.crash(self._journal_random)
+        if self._recording is not None:
+            self._recording.on_down(self.address)
         self._observer.on_crash(self)
         self.core = None
         self.is_serving = self.paused = False
@@ -403,7 +413,7 @@ class Host:
         except (InvariantViolated, _CannotRepair) as error:
             if isinstance(error, _CannotRepair) and self.had_wrong_code:
                 self.crash()
-            elif self.correct and self._options.within_f:
+            elif self.correct and self._options.checks_rules:
                 raise
             else:
                 self.stop()
@@ -545,6 +555,8 @@ class Host:
             self.state.scrub_slice(self._scrub_random.randint(1, _SCRUB_BYTES_MAX))
 
     def on_step(self, event: Event | None, effects: list[Effect]) -> None:
+        if self._recording is not None:
+            self._recording.on_step(self.address, self.id, effects)
         self._observer.on_step(self, event, effects)
         if self.slowness_ns:
             self._work(self.slowness_ns)
@@ -724,12 +736,16 @@ class Host:
         calls = self._unsynced
         self._unsynced = []
         self._is_syncing = True
-        delay_ns = int(self.sync_ns * (0.5 + self._scheduler.exponential() / 2))
+        delay_ns = self.sync_ns
+        if self._options.has_jitter:
+            delay_ns = int(delay_ns * (0.5 + self._scheduler.exponential() / 2))
         self._later(delay_ns, self._synced, self.disk.appended, calls)
 
     def _synced(self, upto: int, calls: list[Callable[[], None]]) -> None:
         records = self.disk.sync(upto)
         self._late_votes -= {id(each.prepare or each.proposal) for each in records if isinstance(each, Accepted)}
+        if self._recording is not None:
+            self._recording.on_synced(self.address, records)
         self._observer.on_durable(self, records)
         for call in calls:
             call()

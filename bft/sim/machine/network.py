@@ -48,6 +48,8 @@ class SimulatedNetwork:
         self._options = options
         self._busy_until_ns: dict[Link | Address, int] = {}  # per queue; a queue sends one message at a time
         self.sent = 0
+        #: Sees each message and whether it is lost, and returns the call that delivers it instead.
+        self.tap: Callable[[Link, Any, Call, bool], Call] | None = None
         if not options.prologue:
             self.begin_faults()
 
@@ -72,32 +74,43 @@ class SimulatedNetwork:
     def transmit(
         self, source: Address, target: Address, deliver: Call, *args: Any, size: int = 0, kind: int = 0
     ) -> None:
-        """Send a message, calling `deliver(*args)` when it arrives.
+        """Send a message, calling `deliver(*args)` when it arrives.  If the message is a frame, that comes last.
 
         Faults may delay, duplicate or drop the message.  `kind` is the type of the frame.
         """
         self.sent += 1
         link = source, target
         chance = self._chance
-        if link in self._cut or (self._loss and chance() < self._loss):
-            return
+        is_lost = link in self._cut or bool(self._loss and chance() < self._loss)
         sent_ns = self._scheduler.now_ns
         if kind == MessageType.STATE_CHUNK:
             sent_ns += self._transfer_delay_ns
+        held_by = None
         for hold in self._holds:
-            if kind not in hold.kinds or link not in hold.links:
-                continue
-            if hold.drops:
-                return
-            if not hold.delay_ns:
-                hold.frames.append((link, deliver, args))
-                return
-            sent_ns += hold.delay_ns
+            if kind in hold.kinds and link in hold.links:
+                sent_ns += hold.delay_ns
+                if hold.drops or not hold.delay_ns:
+                    held_by = hold
+                    is_lost |= hold.drops
+                    break
+        if self.tap is not None:
+            deliver = self.tap(link, args[-1], deliver, is_lost)
+        if is_lost:
+            return
+        if held_by is not None:
+            held_by.frames.append((link, deliver, args))
+            return
         if self._options.link_mbit_per_s and size:
             sent_ns = self._busy_until_ns[self._queue(source, target)] = self.sent_ns(source, target, size)
         if self._duplicate and chance() < self._duplicate:
             self._scheduler.at(self._arrival_ns(link, sent_ns), deliver, *args)
         self._scheduler.at(self._arrival_ns(link, sent_ns), deliver, *args)
+
+    def deliver_now(self, source: Address, target: Address, deliver: Call, *args: Any) -> None:
+        """Deliver a frame immediately and in spite of all faults, as an attacker who owns the network can."""
+        if self.tap is not None:
+            deliver = self.tap((source, target), args[-1], deliver, False)
+        deliver(*args)
 
     def _arrival_ns(self, link: Link, sent_ns: int) -> int:
         """Draw a message's arrival time.
@@ -107,6 +120,8 @@ class SimulatedNetwork:
         """
         if beat_ns := self._options.beat_ns:
             arrival_ns = sent_ns - sent_ns % beat_ns + beat_ns
+        elif not self._options.has_jitter:
+            arrival_ns = sent_ns + self._delay_ns
         else:
             luck = self._chance()
             arrival_ns = sent_ns + int(self._delay_ns * (0.33 + 0.5 * luck + 0.15 * luck / (1.06 - luck)))

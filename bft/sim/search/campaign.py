@@ -2,6 +2,7 @@
 
 import multiprocessing
 import os
+import shlex
 import signal
 import time
 from collections import Counter
@@ -14,6 +15,7 @@ from bft.errors import InvalidArgument
 from bft.sim import simulation
 from bft.sim.dense import dense_size, draw_dense
 from bft.sim.options import Family, RunKind, SimOptions
+from bft.sim.scheduler import MS
 from bft.sim.violation import Violation
 
 
@@ -23,15 +25,16 @@ class SeedResult:
 
     seed: int
     n: int
-    violation: str | None  # None if every property held
+    families: tuple[str, ...]
     events: int
     virtual_ms: int
-    accepted: int
-    view_changes: int
-    accused: int
-    families: tuple[str, ...]
-    trace_hash: str
-    options: str  # expanded; empty unless the run failed
+    violation: str | None = None  # None if every property held
+    options: str = ""  # empty unless the run failed; the following fields are empty if it did
+    accepted: int = 0
+    view_changes: int = 0
+    accused: int = 0
+    trace_hash: str = ""
+    lies: dict[int, int] = field(default_factory=dict)  # by replica
     coverage: dict[str, int] = field(default_factory=dict)  # the count for each bucket of bft.sim.coverage
 
 
@@ -45,6 +48,11 @@ class Summary:
     @property
     def violations(self) -> list[SeedResult]:
         return [result for result in self.results if result.violation is not None]
+
+    @property
+    def lies(self) -> Counter[int]:
+        """The number of lies of each replica that had a behaviour, over all seeds."""
+        return sum([Counter(result.lies) for result in self.results], Counter())
 
     @property
     def coverage(self) -> Counter[str]:
@@ -62,6 +70,9 @@ class Draw:
     families: tuple[str, ...]
     kind: RunKind | None = None  # if None, the seed determines the kind
     behaviours: tuple[tuple[int, str], ...] = ()  # by replica; replace the drawn permanently faulty replicas
+    has_faults: bool = True
+    requests: int | None = None  # of each client
+    only_harm: bool = False
 
     def options(self, seed: int, n: int) -> SimOptions:
         """Return the options for one seed and cluster size.
@@ -69,18 +80,37 @@ class Draw:
         Raises InvalidArgument if `behaviours` makes more replicas faulty than the cluster can tolerate.
         """
         kind = self.kind or RunKind.of(seed)
-        if kind is RunKind.DENSE:
+        if not self.has_faults:
+            options = SimOptions.without_faults(seed, n)
+        elif kind is RunKind.DENSE:
             options = draw_dense(seed, n)
         elif kind is RunKind.TIMELY:
             options = SimOptions.draw_timely(seed, n)
         else:
             options = SimOptions.draw(seed, n, tuple(Family(family) for family in self.families))
+        options = replace(options, requests=self.requests or options.requests, only_harm=self.only_harm)
         if not self.behaviours:
             return options
         try:
             return replace(options, byzantine=self.behaviours, liars=(), crash_stop=(), twins=(), rounds=())
         except ValueError as error:
-            raise InvalidArgument(str(error)) from error
+            raise InvalidArgument(f"{error}; use more replicas, or --harm to see what breaks") from error
+
+    def command(self, seed: int, n: int) -> str:
+        """Return the shell command that repeats one run."""
+        words = ["bft", "sim", "--seed", str(seed), "-n", str(n)]
+        if not self.has_faults:
+            words.append("--no-faults")
+        elif self.kind is not None:
+            words += ["--kind", self.kind]
+        if len(self.families) < len(Family):
+            words += [f"--family={family}" for family in self.families]
+        words += [f"--behaviour={replica}={text}" for replica, text in self.behaviours]
+        if self.requests is not None:
+            words += ["--requests", str(self.requests)]
+        if self.only_harm:
+            words.append("--harm")
+        return shlex.join(words)
 
 
 def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
@@ -93,33 +123,26 @@ def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
     try:
         run = simulation.simulate(options)
     except Violation as violation:
-        virtual_ms = violation.now_ns // 1_000_000
-        described = options.describe()
         return SeedResult(
             seed=seed,
             n=n,
-            violation=str(violation),
-            events=violation.event,
-            virtual_ms=virtual_ms,
-            accepted=0,
-            view_changes=0,
-            accused=0,
             families=drawn,
-            trace_hash="",
-            options=described,
+            events=violation.event,
+            virtual_ms=violation.now_ns // MS,
+            violation=f"{violation}\nreplay: {draw.command(seed, n)}",
+            options=options.describe(),
         )
     return SeedResult(
         seed=seed,
         n=n,
-        violation=None,
+        families=drawn,
         events=run.events,
-        virtual_ms=run.virtual_ns // 1_000_000,
+        virtual_ms=run.virtual_ns // MS,
         accepted=run.accepted,
         view_changes=run.view_changes,
         accused=len(run.accused),
-        families=drawn,
         trace_hash=run.trace_hash,
-        options="",
+        lies=run.lies,
         coverage=run.coverage,
     )
 

@@ -18,7 +18,6 @@ from bft.protocol.parameters import Parameters, Thresholds
 from bft.sim.attacks import RequestStream
 from bft.sim.behaviours.catalogue import CATALOGUE, MeasuredRole
 from bft.sim.behaviours.combinators import pull_trigger
-from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.clients.correct import SimulatedClient
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
@@ -205,11 +204,6 @@ class _Trial(Simulation):
         self._latencies: list[tuple[int, float]] = []  # each with the number of calls that it stands for
         self._resting: dict[SimulatedClient, int] = {}  # since when
         self._liars = {replica for replica, _ in attack.liars}
-        self._counters = [
-            host.core.count_lies(lambda: self._elapsed_s)
-            for host in self.hosts
-            if host.id in self._liars and isinstance(host.core, ByzantineReplica)
-        ]
 
     # --- running
 
@@ -317,7 +311,7 @@ class _Trial(Simulation):
 
     @property
     def lies(self) -> int:
-        return sum(counter.total for counter in self._counters)
+        return sum(self.hosts[liar].lies.total for liar in self._liars)
 
     @property
     def calls(self) -> float:

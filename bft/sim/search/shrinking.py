@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 
 from bft.sim.options import QUICK_NS, SimOptions
@@ -67,7 +65,6 @@ _ORDINARY = {
     "latecomers": (),
     "transfer_delay_ns": 0,
 }
-_TAIL = 40  # lines of the trace that are kept
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,14 +80,6 @@ class Failure:
         return re.sub(r"\b[0-9a-f]{8}\b|\d+", "#", self.violation.what.partition("\n")[0].partition(";")[0])
 
 
-@dataclass(frozen=True, slots=True)
-class FailureReport:
-    """A human-readable report of a failing run."""
-
-    script: tuple[str, ...]  # the faults that struck, in order
-    tail: tuple[str, ...]  # the end of the trace
-
-
 def attempt(options: SimOptions) -> Failure | None:
     """Run a simulation and return its failure, or None if every property holds."""
     try:
@@ -98,21 +87,6 @@ def attempt(options: SimOptions) -> Failure | None:
     except Violation as violation:
         return Failure(options, violation)
     return None
-
-
-def report_of(failure: Failure) -> FailureReport:
-    """Repeat the failing run, and record the faults and the last events."""
-    script: list[str] = []
-    tail: deque[str] = deque(maxlen=_TAIL)
-
-    def take(line: str) -> None:
-        tail.append(line)
-        if "ms * " in line and "has the outcome" not in line:
-            script.append(line.strip())
-
-    with suppress(Violation):
-        simulate(failure.options, take)
-    return FailureReport(tuple(script), tuple(tail))
 
 
 def shrink(

@@ -192,7 +192,7 @@ def test_systemd_does_not_restart_a_replica_after_a_permanent_failure():
     final = unit.partition("\nRestartPreventExitStatus=")[2].partition("\n")[0].split()
     restarted = {ExitCode.OK, ExitCode.FAILED, ExitCode.ENVIRONMENT, ExitCode.OUTDATED}
     by_signal = {code for code in ExitCode if code > 128}
-    of_commands = {ExitCode.UNAVAILABLE, ExitCode.VERIFICATION, ExitCode.GAP}
+    of_commands = {ExitCode.UNAVAILABLE, ExitCode.VERIFICATION, ExitCode.GAP, ExitCode.BEHAVIOUR}
     assert {ExitCode(int(code)) for code in final} == set(ExitCode) - restarted - by_signal - of_commands
 
 

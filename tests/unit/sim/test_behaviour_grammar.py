@@ -41,10 +41,10 @@ def test_a_custom_behaviour_is_specified_by_module_and_class_name():
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("no_such_module:DropMessages", "to PYTHONPATH"),
-        (f"{__name__}:Loud", "no attribute 'Loud'"),
+        ("no_such_module:DropMessages", "in the current directory or on PYTHONPATH"),
+        (f"{__name__}:Loud", "Behaviour named Loud"),
         (f"{__name__}:DropMessages(loud=1)", "loud"),
-        ("collections:OrderedDict", "not a subclass of bft.sim.byzantine.Behaviour"),
+        ("collections:OrderedDict", "no subclass of bft.sim.byzantine.Behaviour"),
     ],
 )
 def test_an_invalid_custom_behaviour_is_rejected_with_a_reason(text, says):

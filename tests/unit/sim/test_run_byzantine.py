@@ -21,14 +21,17 @@ NOW = Instant(10**9, 10**18)
 
 
 def replica(behaviour: Behaviour) -> ByzantineReplica:
+    lies = LieCounter(behaviour, lambda: 0)
+    state = ByzantineState(KeyValue(), behaviour, lies)
     return ByzantineReplica(
         id=0,
         parameters=Parameters(n=4),
         signer=SymbolicSigner(Registry(4), 0),
-        executor=BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), state := ByzantineState(KeyValue(), behaviour)),
+        executor=BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), state),
         state=state,
         behaviour=behaviour,
         chance=random.Random(0),
+        lies=lies,
     )
 
 
@@ -64,7 +67,8 @@ def test_a_byzantine_replica_neither_receives_nor_spreads_evidence_against_itsel
 
 
 def test_a_query_may_be_answered_from_an_old_state():
-    state = ByzantineState(KeyValue(), parse("stale_reads"))
+    behaviour = parse("stale_reads")
+    state = ByzantineState(KeyValue(), behaviour, LieCounter(behaviour, lambda: 0))
     first = state.reads.query(encode_get(b"k"), client=b"c" * 32, client_name="c")
     assert state.reads.query(encode_get(b"k"), client=b"c" * 32, client_name="c") is first
 

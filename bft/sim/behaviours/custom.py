@@ -1,0 +1,144 @@
+"""Loads a user's own behaviour, and keeps its mistakes apart from violations of the protocol."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import sys
+import traceback
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final, TypeVar, get_args, get_origin
+
+import msgspec
+
+from bft.consensus.effects import Broadcast, Effect, Send, SendReply
+from bft.consensus.events import Event
+from bft.errors import BftError, ExitCode
+from bft.protocol.messages import Authenticated, Batch, EarlyReply, PeerMessage, Proposal, Refusal, Reply
+from bft.sim.behaviours.base import Behaviour
+from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.signatures.symbolic import statements_of
+
+T = TypeVar("T")
+
+_SIGNED: Final = tuple([get_args(kind)[0] for kind in get_args(PeerMessage) if get_origin(kind)])
+_UNSIGNED: Final = tuple([kind for kind in get_args(PeerMessage) if not get_origin(kind)])
+
+
+class BehaviourFailed(BftError):
+    """Raised when a user's behaviour raises an exception, or returns something that no replica could send."""
+
+    exit_code = ExitCode.BEHAVIOUR
+
+
+def load(name: str, settings: Mapping[str, int]) -> Behaviour:
+    """Create the behaviour "package.module:Class", whose module may also be in the current directory.
+
+    Raises ValueError if there is no such behaviour or it has other settings, and BehaviourFailed if its code fails.
+    """
+    module_name, _, class_name = name.partition(":")
+    sys.path.append(str(Path.cwd()))  # last, so that it hides no installed module
+    try:
+        with _blamed_on(name):
+            module = _imported(module_name)
+    finally:
+        sys.path.pop()
+    if module is None:
+        raise ValueError(f"no module named {module_name} in the current directory or on PYTHONPATH")
+    make = getattr(module, class_name, None)
+    if not (isinstance(make, type) and issubclass(make, Behaviour)):
+        raise ValueError(f"{module_name} has no subclass of bft.sim.byzantine.Behaviour named {class_name}")
+    try:
+        inspect.signature(make).bind(**settings)
+    except TypeError as error:
+        raise ValueError(f"could not create {name}: {error}") from error
+    with _blamed_on(name):
+        return _Custom(name, make(**settings))
+
+
+def _imported(name: str) -> Any:
+    try:
+        return importlib.import_module(name)
+    except ModuleNotFoundError as error:
+        if f"{name}.".startswith(f"{error.name}."):
+            return None
+        raise  # the module exists, but one of its imports does not
+
+
+@contextmanager
+def _blamed_on(name: str) -> Iterator[None]:
+    """Print the traceback here, because the error may have to cross processes."""
+    try:
+        yield
+    except Exception as error:
+        sys.stderr.write("".join(traceback.format_exception(error)))
+        reason = f"{type(error).__name__}: {error}".splitlines()[0]
+        raise BehaviourFailed(f"the behaviour {name} failed with {reason}; correct its code") from error
+
+
+class _Custom(Behaviour):
+    """Calls a user's behaviour, and checks the types of what it returns."""
+
+    def __init__(self, name: str, inner: Behaviour) -> None:
+        self._name = name
+        self._inner = inner
+        self.hides_evidence = inner.hides_evidence
+
+    @property
+    def wake_ns(self) -> int | None:  # type: ignore[override]  # computed here, a plain field elsewhere
+        with _blamed_on(self._name):
+            return _checked(self._inner.wake_ns, int | None, "an integer or None as wake_ns")
+
+    def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
+        with _blamed_on(self._name):
+            return [_checked(heard, Event, "events from hear") for heard in self._inner.hear(event, context)]
+
+    def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
+        with _blamed_on(self._name):
+            return _checked(self._inner.propose(batch, context), Batch, "a Batch from propose")
+
+    def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
+        with _blamed_on(self._name):
+            transformed = list(self._inner.transform(list(effects), context))
+            for effect in transformed:
+                if effect not in effects:
+                    _require_sendable(effect, context)
+            return transformed
+
+    def held(self) -> Iterable[Effect | Event]:
+        with _blamed_on(self._name):
+            return list(self._inner.held())
+
+    def answer(self, operation: bytes, result: bytes) -> bytes:
+        with _blamed_on(self._name):
+            return _checked(self._inner.answer(operation, result), bytes, "bytes from answer")
+
+
+def _checked(value: T, kind: Any, expected: str) -> T:
+    if not isinstance(value, kind):
+        raise TypeError(f"expected {expected}, got {type(value).__name__}")
+    return value
+
+
+def _require_sendable(effect: Effect, context: BehaviourContext) -> None:
+    _checked(effect, Effect, "effects such as Send(to, message) or Broadcast(message)")
+    if isinstance(effect, SendReply):
+        _checked(effect.reply, Reply | EarlyReply | Refusal, "a reply or a refusal")
+    if isinstance(effect, Send) and effect.to not in context.others:
+        raise ValueError(f"expected one of the receivers {context.others}, got {effect.to!r}")
+    if not isinstance(effect, Send | Broadcast):
+        return
+    if isinstance(effect.message, Proposal):
+        _checked(effect.message.batch, Batch, "a Batch in a Proposal")
+        _checked(effect.message.header, Authenticated, "a header that is signed with context.signer.sign")
+    elif isinstance(effect.message, Authenticated):
+        _checked(effect.message.message, _SIGNED, "a statement that replicas send to each other")
+    else:
+        _checked(effect.message, _UNSIGNED, "a message, or a statement that is signed with context.signer.sign")
+    hash(effect)  # fails for a list in place of a tuple
+    statements = [statement.message for statement in statements_of(effect.message)]
+    for part in [*statements, effect.message]:
+        if not isinstance(part, Authenticated):
+            msgspec.convert(msgspec.structs.asdict(part), type(part))  # a constructor does not check the types

@@ -1,0 +1,47 @@
+"""The page "Attack it" works word by word."""
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from bft.errors import ExitCode
+from tests.e2e.harness import ENVIRONMENT, ROOT
+
+pytestmark = pytest.mark.e2e
+PAGE = (ROOT / "docs/reference/attack-it.md").read_text()
+
+
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+
+
+@pytest.fixture
+def typed(tmp_path):
+    (tmp_path / "liars.py").write_text(blocks("python")[0])
+
+    def run(command: str, code: int = ExitCode.OK) -> str:
+        words = [sys.executable, "-P", "-m", "bft.cli.main", *shlex.split(command)[1:]]
+        done = subprocess.run(words, cwd=tmp_path, env=ENVIRONMENT, capture_output=True, text=True, check=False)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    return run
+
+
+def test_the_page_leads_from_a_file_to_its_diagram_and_its_plot(typed, tmp_path):
+    story, _, campaign, measured = map(typed, "".join(blocks("sh")).splitlines())
+    assert "batch B  <- LIE" in story
+    assert "PRE-PREPARE" in (tmp_path / "run.svg").read_text()
+    assert "lies as liars:TwoFaced" in campaign
+    assert "proven faulty: 0" in measured
+    assert json.loads((tmp_path / "two-faced/result.json").read_text())["safe"]
+    assert (tmp_path / "two-faced/run.png").exists()
+
+
+def test_two_faulty_replicas_of_four_cause_a_fork(typed):
+    (command,) = re.findall(r"`(bft sim [^`]*--harm[^`]*)`", PAGE)
+    assert "executed different batches" in typed(command, ExitCode.FAILED)

@@ -1,12 +1,12 @@
 """Benchmarks for the maintainers of bft.  This script is not installed: run it in the environment of `make setup`."""
 
 import asyncio
-import json
 import shlex
 import sys
 from pathlib import Path
 
 import click
+import msgspec
 
 from bft.cli import main
 from bft.cli.bench import JSON_OPTION, OUT_OPTION, options_of, print_step, results_directory, run
@@ -15,14 +15,14 @@ from bft.cli.options import PATH, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ExitCode
 from bft_bench.options import BenchOptions
+from bft_bench.results import write_json
 from bft_bench.suites import compare as comparing
-from bft_bench.suites.gateway import COLUMNS, GatewayOptions, measure, rows
 from bft_bench.turns import check
 
 
 @click.group("python bench/tools.py", cls=Group, result_callback=main.finish)
 def tools() -> None:
-    """Compare two builds, or the etcd gateway with etcd."""
+    """Compare two builds."""
 
 
 @tools.command(
@@ -81,48 +81,19 @@ def compare(
     both = parse(*load), parse(*load, *further)
     with results_directory(out) as directory:
         document = asyncio.run(comparing.compare((a, b), both, rounds, print_step))
-        (directory / "compare.json").write_text(json.dumps(document, indent=2) + "\n")
+        write_json(directory / "compare.json", document)
     if as_json:
-        print_json(document)
+        print_json(msgspec.to_builtins(document))
         return ExitCode.OK
     ratios = [
-        (metric, *(f"{found[name]:.3f}" for name in ("b_to_a", "low", "high")))
-        for metric, found in document["ratios"].items()
+        (metric, f"{found.estimate:.3f}", f"{found.low:.3f}", f"{found.high:.3f}")
+        for metric, found in document.ratios.items()
     ]
     print_table(("", "B / A#", "from#", "to#"), ratios)
-    for alarm in document["alarms"]:
+    for alarm in document.alarms:
         click.echo(f"note: {alarm}")
-    click.echo(f"{document['conclusion']}\nresults in {directory}")
+    click.echo(f"{document.conclusion}\nresults in {directory}")
     return ExitCode.OK
-
-
-@tools.command(
-    epilog=examples("python bench/tools.py gateway", "python bench/tools.py gateway --keys 50000 --value-size 4096")
-)
-@click.option(
-    "--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Number of keys in the range."
-)
-@click.option(
-    "--value-size", type=click.IntRange(16, 4096), default=100, show_default=True, help="Size of each value in bytes."
-)
-@click.option("--turns", type=click.IntRange(1, 100), default=10, show_default=True, help="Number of turns per system.")
-@OUT_OPTION
-@JSON_OPTION
-def gateway(*, keys: int, value_size: int, turns: int, out: Path | None, as_json: bool) -> None:
-    """Compare `bft etcd` with a three-member etcd cluster.
-
-    Measures gets, puts, paging through a large range, and start-up. The same client code drives both systems, which
-    take turns. Exits with 8 if a response is incorrect.
-    """
-    require_linux()
-    with results_directory(out) as directory:
-        document = asyncio.run(measure(GatewayOptions(keys, value_size, turns), print_step))
-        (directory / "gateway.json").write_text(json.dumps(document, indent=2) + "\n")
-    if as_json:
-        print_json(document)
-        return
-    print_table(COLUMNS, list(rows(document["figures"])))
-    click.echo(f"results in {directory}")
 
 
 if __name__ == "__main__":

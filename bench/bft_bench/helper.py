@@ -13,6 +13,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar
 
+import msgspec
+
 from bft.errors import BftError, ConfigurationError, ExitCode
 from bft.ops.machines import launcher
 
@@ -21,7 +23,7 @@ Step: TypeAlias = Callable[[str], None]  # reports progress to the user
 
 BFT: Final = (sys.executable, "-P", "-m", "bft.cli.main")
 _AT_ONCE: Final = 64
-_LINE_BYTES_MAX: Final = 1 << 30  # a whole history is sent as one line
+_LINE_BYTES_MAX: Final = 1 << 24
 _END_S: Final = 10.0
 _ANSWERS: Final = sys.stdout  # a load process redirects `sys.stdout` later
 
@@ -45,7 +47,7 @@ class Helper:
 
     async def ask(self, command: object) -> Any:
         """Send a command and return the helper's response.  Raises ProcessFailed if the helper exits instead."""
-        self._commands.write(json.dumps(command).encode() + b"\n")
+        self._commands.write(msgspec.json.encode(command, enc_hook=str) + b"\n")
         return await self.receive()
 
     async def finish(self) -> Any:
@@ -166,7 +168,12 @@ async def commands() -> asyncio.StreamReader:
     return reader
 
 
+def typed(message: object, kind: type[T]) -> T:
+    """Convert a decoded message to the type with which it was sent."""
+    return msgspec.convert(message, kind, dec_hook=lambda path_type, text: path_type(text))
+
+
 def send(document: object) -> None:
     """Write one line of JSON to the parent.  This is called in the helper process."""
-    _ANSWERS.write(json.dumps(document) + "\n")
+    _ANSWERS.write(msgspec.json.encode(document, enc_hook=str).decode() + "\n")
     _ANSWERS.flush()

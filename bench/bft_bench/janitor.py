@@ -18,14 +18,21 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+_ON_DISK: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory, where a sync costs nothing
 _POLL_S: Final = 0.02
 _QUIET: Final = 3  # scans in a row that find no process: the first scan can miss a process that is just starting
+
+
+def parent_directory() -> Path:
+    """Return where runs keep their files: in TMPDIR if that is set, and otherwise on a real disk if possible."""
+    is_chosen = "TMPDIR" in os.environ or not os.access(_ON_DISK, os.W_OK)
+    return Path(tempfile.gettempdir() if is_chosen else _ON_DISK)
 
 
 @contextlib.contextmanager
 def workplace() -> Iterator[Path]:
     """Create a temporary directory for a run.  On exit, kill every process started for it and remove it."""
-    directory = Path(tempfile.mkdtemp(prefix="bft-bench-"))
+    directory = Path(tempfile.mkdtemp(prefix="bft-bench-", dir=parent_directory()))
     janitor = subprocess.Popen(
         [sys.executable, "-P", "-m", "bft_bench.janitor", str(directory)],
         stdin=subprocess.PIPE,

@@ -3,30 +3,56 @@
 import contextlib
 import os
 import platform
+import statistics
 import subprocess
 import sysconfig
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import bft
+from bft_bench.documents import Machine
+from bft_bench.janitor import parent_directory
 
+_REFERENCE_RUNS: Final = 15
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
 
 
-def describe() -> dict[str, Any]:
+def describe() -> Machine:
     """Return a description of this machine for result.json."""
     models = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
-    return {
-        "commit": _commit(),
-        "python": platform.python_version(),
-        "python_has_pgo": _has_pgo(),
-        "cpu": models[0].partition(":")[2].strip() if models else platform.machine(),
-        "cores": len(os.sched_getaffinity(0)),
-        "memory_mb": os.sysconf("SC_PHYS_PAGES") * _PAGE >> 20,
-        "kernel": platform.release(),
-    }
+    return Machine(
+        commit=_commit(),
+        version=bft.__version__,
+        python=platform.python_version(),
+        python_has_pgo=_has_pgo(),
+        cpu=models[0].partition(":")[2].strip() if models else platform.machine(),
+        cores=len(os.sched_getaffinity(0)),
+        memory_mb=os.sysconf("SC_PHYS_PAGES") * _PAGE >> 20,
+        kernel=platform.release(),
+        file_system=file_system_of(parent_directory()),
+    )
+
+
+def file_system_of(directory: Path) -> str:
+    """Return the type of the file system that contains a directory, such as "ext4".  See proc_pid_mountinfo(5)."""
+    resolved = directory.resolve()
+    mounts = {}  # a later mount hides an earlier one
+    for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
+        where, _, what = line.partition(" - ")
+        mounts[where.split()[4].replace(r"\040", " ")] = what.split()[0]
+    return next((mounts[str(place)] for place in (resolved, *resolved.parents) if str(place) in mounts), "unknown")
+
+
+def reference_ms() -> float:
+    """Return the CPU time that a fixed piece of work takes now, which shows when the machine's speed drifts."""
+    took_ms = []
+    for _ in range(_REFERENCE_RUNS):
+        began_s = time.thread_time()
+        sorted(map(str, range(100_000)))
+        took_ms.append(1000 * (time.thread_time() - began_s))
+    return statistics.median(took_ms)
 
 
 def cpu_s(pid: int | None) -> float | None:

@@ -2,17 +2,20 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final
+
+import msgspec
 
 from bft.common.config.settings import PROTOCOL, chosen_parameters, read_parameters
 from bft.common.config.table import Table
 from bft.errors import ConfigurationError
 from bft.protocol.parameters import Parameters
+from bft_bench.documents import RecordedOptions
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
-from bft_bench.faults import PRIMARY, Fault, check
+from bft_bench.faults import Fault, check
 
 PBFT: Final = "pbft"  # this project's
 ETCD: Final = "etcd"
@@ -68,7 +71,7 @@ class BenchOptions:
 
     def __post_init__(self) -> None:
         self._check_load()
-        self._check_system()
+        self._check_service()
         self._check_hosts()
         self._check_sessions()
         check(self.faults, replicas=self.replicas, duration_s=self.duration_s)
@@ -99,24 +102,7 @@ class BenchOptions:
         if (self.rate or 0) * (self.warmup_s + self.duration_s) > _CALLS_MAX:
             raise ConfigurationError(f"a run can record at most {_CALLS_MAX:,} calls; lower --rate or --duration")
 
-    def _check_system(self) -> None:
-        of_replicas: dict[str, object] = {
-            "--behaviour": self.faults and not (self.system == ETCD and self.has_faults_for_etcd),
-            "--durability": self.durability != "fsync",
-            "--full-history": self.full_history_mib,
-            "--hosts": self.hosts,
-            "--protocol": self.protocol,
-        }
-        if self.cluster is not None:
-            others = {"--system": self.system != PBFT, "--identities": self.identities > 1}
-            others |= {"--replicas": self.replicas != 4, "--network": bool(self.network), "--disk": bool(self.disk)}
-            if given := _given(of_replicas | others):
-                raise ConfigurationError(f"--cluster cannot be combined with {given}, because it is already running")
-        if self.system != PBFT:
-            others = {"--ordered-reads": self.ordered_reads, "--service": bool(self.service)}
-            others["--replicas"] = self.system in (ETCD, GATEWAY) and self.replicas != 4
-            if given := _given(of_replicas | others):
-                raise ConfigurationError(f"--system {self.system} does not support {given}")
+    def _check_service(self) -> None:
         if self.service is not None and (self.full_history_mib or self.ordered_reads):
             raise ConfigurationError("--full-history and --ordered-reads apply only to the store, not to --service")
 
@@ -153,13 +139,23 @@ class BenchOptions:
         return read_parameters(Table(tables, "--protocol", tables), "--protocol", self.replicas)
 
     @property
-    def has_faults_for_etcd(self) -> bool:
-        """Whether etcd can suffer the faults too: each is an outage of the leader (0) or of a follower (1 or 2)."""
-        return all(fault.is_outage and fault.replica in (PRIMARY, 0, 1, 2) for fault in self.faults)
-
-    @property
-    def is_slowed(self) -> bool:
-        return self.network is not None or self.disk is not None
+    def special(self) -> list[str]:
+        """The options that were changed from their defaults, of those that not every system supports."""
+        changed = {
+            "--behaviour": self.faults,
+            "--disk": self.disk,
+            "--durability": self.durability != "fsync",
+            "--full-history": self.full_history_mib,
+            "--hosts": self.hosts,
+            "--identities": self.identities > 1,
+            "--network": self.network,
+            "--ordered-reads": self.ordered_reads,
+            "--protocol": self.protocol,
+            "--replicas": self.replicas != 4,
+            "--service": self.service,
+            "--system": self.system != PBFT,
+        }
+        return [name for name, value in changed.items() if value]
 
     def concurrency_of(self, client: int) -> int:
         """Return how many operations `client` keeps in flight.  Any leftover bundles go to the first clients."""
@@ -171,49 +167,13 @@ class BenchOptions:
         number = client % self.identities
         return f"tenant-{number}" if number else "default"
 
-    def for_helper(self) -> dict[str, Any]:
-        """Convert the options to JSON for a helper process, omitting `faults`, which it does not need."""
-        return asdict(self) | {"faults": (), "cluster": self.cluster and str(self.cluster)}
-
-    @classmethod
-    def in_helper(cls, given: dict[str, Any]) -> Self:
-        """Recreate the options from the output of `for_helper`."""
-        network = given["network"] and Profile(**given["network"])
-        disk = given["disk"] and SlowDisk(**given["disk"])
-        cluster = given["cluster"] and Path(given["cluster"])
-        hosts = tuple(given["hosts"])
-        return cls(**given | {"faults": (), "hosts": hosts, "cluster": cluster, "network": network, "disk": disk})
-
-    def document(self) -> dict[str, Any]:
+    def recorded(self) -> RecordedOptions:
         """Return the options in the form used in result.json."""
-        return {
-            "system": self.system,
-            "replicas": self.replicas,
-            "cluster": None if self.cluster is None else str(self.cluster),
-            "hosts": list(self.hosts),
-            "clients": self.clients,
-            "identities": self.identities,
-            "concurrency": self.concurrency,
+        written = {
             "loop": "closed" if self.rate is None else "open",
-            "rate": self.rate,
-            "timeout_s": self.timeout_s,
-            "service": self.service,
-            "workload": self.workload,
-            "protocol": dict(self.protocol),
-            "bundle": "auto" if self.bundle is None else self.bundle,
-            "value_size": self.value_size,
-            "reads": self.reads,
-            "ordered_reads": self.ordered_reads,
-            "keys": self.keys,
-            "full_history_mib": self.full_history_mib,
-            "duration_s": self.duration_s,
-            "warmup_s": self.warmup_s,
-            "durability": self.durability,
+            "bundle": self.bundle or "auto",
             "behaviours": [str(fault) for fault in self.faults],
-            "network": None if self.network is None else str(self.network),
-            "disk": None if self.disk is None else str(self.disk),
+            "network": self.network and str(self.network),
+            "disk": self.disk and str(self.disk),
         }
-
-
-def _given(options: Mapping[str, object]) -> str:
-    return ", ".join(name for name, value in options.items() if value)
+        return msgspec.convert(msgspec.to_builtins(self, enc_hook=str) | written, RecordedOptions)

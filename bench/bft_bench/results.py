@@ -2,16 +2,20 @@
 
 import json
 import zlib
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, TypeVar
+
+import msgspec
 
 from bft.errors import ConfigurationError
+from bft_bench.documents import RUN_SCHEMA, Run
 from bft_bench.load.calls import Calls
-from bft_bench.run import SCHEMA, Result
+from bft_bench.run import Result
 
 RESULT_FILE: Final = "result.json"
 CALLS_FILE: Final = "calls.csv.gz"
+
+T = TypeVar("T")
 
 
 def save(result: Result, directory: Path) -> None:
@@ -25,26 +29,28 @@ def save(result: Result, directory: Path) -> None:
 
 def load(directory: Path) -> Result:
     """Read a saved run.  Raises ConfigurationError or OSError."""
-    document = read_json(directory / RESULT_FILE, SCHEMA)
+    document = read_json(directory / RESULT_FILE, Run, RUN_SCHEMA)
     try:
         return Result(document, Calls.load(directory / CALLS_FILE))
     except (EOFError, ValueError, zlib.error) as error:
         raise ConfigurationError(f"could not read {directory / CALLS_FILE}: {error}; repeat the run") from error
 
 
-def write_json(path: Path, document: Mapping[str, Any]) -> None:
+def write_json(path: Path, document: object) -> None:
     """Replace a file in one step, so that an interruption leaves the previous version."""
     temporary = path.with_suffix(".tmp")
-    temporary.write_text(json.dumps(document, indent=2) + "\n")
+    temporary.write_text(json.dumps(msgspec.to_builtins(document), indent=2) + "\n")
     temporary.replace(path)
 
 
-def read_json(path: Path, schema: str) -> dict[str, Any]:
+def read_json(path: Path, kind: type[T], schema: str) -> T:
     """Read a document with this schema.  Raises ConfigurationError or OSError."""
     try:
         document = json.loads(path.read_bytes())
-    except ValueError as error:
+        if not isinstance(document, dict) or document.get("schema") != schema:
+            raise ConfigurationError(
+                f"{path} does not have the format {schema}; repeat the run with this version of bft"
+            )
+        return msgspec.convert(document, kind)
+    except (ValueError, msgspec.ValidationError) as error:
         raise ConfigurationError(f"could not read {path}: {error}; repeat the run") from error
-    if not isinstance(document, dict) or document.get("schema") != schema:
-        raise ConfigurationError(f"{path} does not have the format {schema}; repeat the run with this version of bft")
-    return document

@@ -5,15 +5,17 @@ import math
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import asdict, replace
+from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
+from bft.client.lies import expecting_lies
 from bft_bench import machine
+from bft_bench.documents import Figures, Run, Verdict
 from bft_bench.faults import PRIMARY, Fault
-from bft_bench.figures import speed as figures
-from bft_bench.figures.costs import costs
+from bft_bench.figures.costs import add_costs
 from bft_bench.figures.events import Injection, RunEvents
+from bft_bench.figures.speed import of_calls
 from bft_bench.figures.usage import ResourceUse
 from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
@@ -22,9 +24,8 @@ from bft_bench.load.processes import LoadGenerator, connected
 from bft_bench.options import BenchOptions
 from bft_bench.systems import Start, System, started
 from bft_bench.systems.statuses import Status
-from bft_bench.verdict import Check, Verdict, checks, verdict_of
+from bft_bench.verdict import checks, verdict_of
 
-SCHEMA: Final = "bft-bench-run/7"
 _TRAILING_S_MAX: Final = 0.1
 
 T = TypeVar("T")
@@ -33,62 +34,54 @@ T = TypeVar("T")
 class Measurement(NamedTuple):
     """One period of load."""
 
-    figures: dict[str, Any]
+    figures: Figures
     calls: Calls
     statuses: Sequence[Status]  # at its end
     faults: tuple[Fault, ...]  # each with the number of the replica that it hit
 
 
 class Result(NamedTuple):
-    """The contents of result.json, in which `figures` is None if safety was violated, and the records behind it."""
+    """The contents of result.json, and the records behind it."""
 
-    document: dict[str, Any]
+    document: Run
     calls: Calls
     logs: Sequence[bytes] = ()  # by replica
+
+
+class _Side(NamedTuple):
+    """A running system with its load, and what has been measured so far."""
+
+    options: BenchOptions
+    system: System
+    load: LoadGenerator
+    measurements: list[Measurement]
 
 
 async def run(
     sides: Sequence[BenchOptions], step: Step, *, turns: int | None = None, start: Start = started
 ) -> list[list[Result]]:
-    """Start a system for each of the options, and continue as `run_on`."""
-    async with AsyncExitStack() as stack:
-        running = []
-        for options in sides:
-            scratch = stack.enter_context(workplace())
-            running.append((options, await stack.enter_async_context(start(options, scratch, step))))
-        return await run_on(running, step, turns=turns)
-
-
-async def run_on(
-    sides: Sequence[tuple[BenchOptions, System]], step: Step, *, turns: int | None = None
-) -> list[list[Result]]:
-    """Measure each system once or, after a turn of warm-up, in `turns` alternating turns, and return its results.
+    """Start a system for each of the options, and measure it once or in `turns` alternating turns after a warm-up.
 
     Raises BftError or OSError if the measurement cannot be performed.
     """
     began = datetime.now(UTC)
-    found: list[list[Measurement]] = [[] for _ in sides]
-    results = []
     async with AsyncExitStack() as stack:
-        scratch = stack.enter_context(workplace())
-        loaded = [
-            (options, system, await stack.enter_async_context(connected(options, system.directory, scratch)), own)
-            for (options, system), own in zip(sides, found, strict=True)
-        ]
+        running = []
+        for options in sides:
+            scratch = stack.enter_context(workplace())
+            system = await stack.enter_async_context(start(options, scratch, step))
+            load = await stack.enter_async_context(connected(options, system.directory, scratch))
+            running.append(_Side(options, system, load, []))
         if turns is None:
-            for options, system, load, own in loaded:
-                own.append(await _measure(options, system, load, step))
+            for side in running:
+                side.measurements.append(await _measure(side.options, side.system, side.load, step))
         else:
-            for options, system, load, _ in reversed(loaded):
-                await turn(system, load, options.duration_s)
-            for options, system, load, own in in_turns(loaded, turns):
-                own.append(await turn(system, load, options.duration_s))
+            for side in reversed(running):
+                await turn(side.system, side.load, side.options.duration_s)
+            for side in in_turns(running, turns):
+                side.measurements.append(await turn(side.system, side.load, side.options.duration_s))
         step("checking safety")
-        for options, system, load, own in loaded:
-            verdict = await checks(replace(options, faults=own[-1].faults), system, load.prefix, await load.finish())
-            logs = await system.logs()
-            results.append([_result(options, system, measurement, verdict, began, logs) for measurement in own])
-    return results
+        return [await _results(side, began) for side in running]
 
 
 def in_turns(sides: Sequence[T], turns: int) -> Iterator[T]:
@@ -164,33 +157,34 @@ def _measurement(
     seconds: float,
 ) -> Measurement:
     before, after = statuses
-    origins = [begin_s + system.wall_clock_lead_s(replica, status) for replica, status in enumerate(after)]
+    origins = [begin_s + system.wall_clock_lead_s(replica) for replica in range(len(after))]
     faults = tuple(injection.fault for injection in injections)
     events = RunEvents(after, origins, faults)
-    found = figures.of_calls(calls, seconds, [events.of_fault(injection) for injection in injections])
-    found["view_changes"] = [asdict(change) for change in events.changes_until(seconds)]
-    found["silent_replicas"] = [number for number, status in enumerate(after) if not (status and status.get("usage"))]
-    return Measurement(found | costs(used, before, after, found["operations"]), calls, after, faults)
+    figures = of_calls(calls, seconds, [events.of_fault(injection) for injection in injections])
+    figures.view_changes = events.changes_until(seconds)
+    figures.silent_replicas = [number for number, status in enumerate(after) if not (status and status.usage)]
+    add_costs(figures, used, before, after)
+    return Measurement(figures, calls, after, faults)
 
 
-def _result(
-    options: BenchOptions,
-    system: System,
-    measurement: Measurement,
-    found: Sequence[Check],
-    began: datetime,
-    logs: Sequence[bytes],
-) -> Result:
+async def _results(side: _Side, began: datetime) -> list[Result]:
+    system = side.system
+    options = replace(side.options, faults=side.measurements[-1].faults)
+    with expecting_lies([fault.replica for fault in options.faults if not fault.is_outage]):
+        found = await checks(options, system, side.load.prefix, await side.load.finish())
     verdict = verdict_of(found)
-    document = {
-        "schema": SCHEMA,
-        "began": began.isoformat(timespec="seconds"),
-        "options": options.document() | system.actual_options(measurement.statuses),
-        "machine": machine.describe(),
-        "hosts": system.hosts,
-        "verdict": verdict.value,
-        "safe": verdict is Verdict.SAFE,
-        "checks": [check.document() for check in found],
-        "figures": None if verdict is Verdict.VIOLATED else measurement.figures,
-    }
-    return Result(document, measurement.calls, logs)
+    logs = await system.logs()
+    results = []
+    for measurement in side.measurements:
+        document = Run(
+            began=began.isoformat(timespec="seconds"),
+            options=system.actual_options(side.options.recorded(), measurement.statuses),
+            machine=machine.describe(),
+            hosts=system.hosts,
+            verdict=verdict,
+            safe=verdict is Verdict.SAFE,
+            checks=found,
+            figures=None if verdict is Verdict.VIOLATED else measurement.figures,
+        )
+        results.append(Result(document, measurement.calls, logs))
+    return results

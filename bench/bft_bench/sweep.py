@@ -3,20 +3,20 @@
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from bft.errors import BftError
 from bft_bench import results
+from bft_bench.documents import Row, Run, SweepReport
 from bft_bench.helper import Step
 from bft_bench.options import BenchOptions
 from bft_bench.run import Result, in_turns, run
 from bft_bench.show import one_line
 from bft_bench.systems import Start, started
 
-SCHEMA: Final = "bft-bench-sweep/1"
 SWEEP_FILE: Final = "sweep.json"
 
-Documents: TypeAlias = list[list[dict[str, Any]]]  # for each point, the result.json of each of its runs
+Documents: TypeAlias = list[list[Run]]  # for each point, the result.json of each of its runs
 
 
 class Point(NamedTuple):
@@ -38,7 +38,7 @@ class Sweep:
         self._points = points
         self._repeat = repeat
         self._directory = directory
-        self._entries: list[dict[str, Any]] = [{"values": point.values, "runs": [], "errors": []} for point in points]
+        self.rows = [Row(dict(point.values)) for point in points]
         self._documents: Documents = [[] for _ in points]
 
     async def measure(self, step: Step, *, keeps_going: bool = False, start: Start = started) -> Documents:
@@ -61,7 +61,7 @@ class Sweep:
                 if not (keeps_going and done):
                     raise
                 step(f"  failed: {error}")
-                self._entries[number]["errors"].append(str(error))
+                self.rows[number].errors.append(str(error))
                 self._save()
             else:
                 self._add(number, result)
@@ -77,7 +77,7 @@ class Sweep:
         return self._documents
 
     def _add(self, number: int, result: Result) -> None:
-        runs = self._entries[number]["runs"]
+        runs = self.rows[number].runs
         name = f"point-{number + 1}/run-{len(runs) + 1}"
         results.save(result, self._directory / name)
         runs.append(name)
@@ -85,5 +85,4 @@ class Sweep:
         self._save()
 
     def _save(self) -> None:
-        document = {"schema": SCHEMA, "repeat": self._repeat, "points": self._entries}
-        results.write_json(self._directory / SWEEP_FILE, document)
+        results.write_json(self._directory / SWEEP_FILE, SweepReport(repeat=self._repeat, points=self.rows))

@@ -4,17 +4,17 @@
 `bench/tools.py compare` starts one side per build, using this code together with that build's `bft`.
 
 in:   the options; then one number per line, the seconds to work; at end of input, report the verdict and exit
-out:  {"machine": ...} once the load is ready; the figures of each turn; {"checks": ...}
+out:  the `Machine` once the load is ready; the values of each turn; the checks
 """
 
 import asyncio
 import json
 import sys
-from collections.abc import Mapping
-from typing import Any
 
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure
 from bft_bench import helper, machine
+from bft_bench.documents import Figures
+from bft_bench.figures.table import Values, values_of
 from bft_bench.janitor import workplace
 from bft_bench.load.processes import connected
 from bft_bench.options import BenchOptions
@@ -35,32 +35,22 @@ def check(options: BenchOptions) -> None:
 async def _serve() -> None:
     """Act as one side of a comparison until standard input is closed.  Raises BftError or OSError."""
     commands = await helper.commands()
-    options = BenchOptions.in_helper(json.loads(await commands.readline()))
+    options = helper.typed(json.loads(await commands.readline()), BenchOptions)
     with workplace() as scratch:
         async with started(options, scratch) as system, connected(options, system.directory, scratch) as load:
-            helper.send({"machine": machine.describe()})
+            helper.send(machine.describe())
             while command := await commands.readline():
                 helper.send(compared((await turn(system, load, float(command))).figures))
             record = await load.finish()
             found = await checks(options, system, load.prefix, record)
-    helper.send({"checks": [one.document() for one in found]})
+    helper.send(found)
 
 
-def compared(figures: Mapping[str, Any]) -> dict[str, float]:
-    """Return the figures that the suite and a comparison use, with 0 for unknown ones.  Raises EnvironmentFailure."""
-    replicas = figures["replicas"]
-    if not figures["faults"] and any(replica["cores"] is None for replica in replicas):
+def compared(figures: Figures) -> Values:
+    """Return the values by which a turn is compared.  Raises EnvironmentFailure."""
+    if not figures.faults and any(replica.cores is None for replica in figures.replicas):
         raise EnvironmentFailure("a replica exited during the comparison; use `bft bench run` to investigate")
-    same = ("busiest_cpu_us_per_operation", "thread_cpu_us_per_operation", "load_cpu_us_per_operation", "others_cores")
-    return {
-        "operations_per_s": figures["operations_per_s"],
-        "p50_ms": figures["latency_ms"].get("p50", 0.0),
-        "p99_ms": figures["latency_ms"].get("p99", 0.0),
-        "pause_ms": 1000 * figures["longest_pause_s"],
-        "replicas_cpu_us_per_operation": figures["cpu_us_per_operation"] or 0.0,
-        "replica_mb": sum(replica["resident_mb"] or 0.0 for replica in replicas) / max(1, len(replicas)),
-        **{name: figures[name] or 0.0 for name in same},
-    }
+    return values_of(figures)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 """`bft bench`: measures throughput and latency, optionally under attack, and checks each run for safety."""
 
 import asyncio
-import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
+import msgspec
 
 from bft.cli.options import PATH, Real, cluster_option, require_linux
 from bft.cli.output import Group, examples, print_json, print_table, warn
@@ -377,7 +377,7 @@ def _report(directory: Path, *, p99_ms: float | None, as_json: bool, suffix: str
 
     found = produce(directory, p99_ms=p99_ms, suffix=suffix)
     if as_json:
-        print_json(found.document)
+        print_json(msgspec.to_builtins(found.document))
     else:
         click.echo(f"{found.text}\nresults in {directory}")
     return found.exit_code
@@ -415,6 +415,7 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, attacks: bool, out
     and a large store. If any run violated safety, the command prints no table and exits with 8.
     """
     _require_extra()
+    from bft_bench.results import write_json
     from bft_bench.suites import attacks as attacking
     from bft_bench.suites.suite import SuiteOptions, markdown, measure
 
@@ -424,14 +425,15 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, attacks: bool, out
     with results_directory(out) as directory:
         if attacks:
             name = "attacks"
-            document = asyncio.run(attacking.confirm(attacking.screen_all(print_step), directory, print_step))
-            table = attacking.markdown(document)
+            found = asyncio.run(attacking.confirm(attacking.screen_all(print_step), directory, print_step))
+            write_json(directory / "attacks.json", found)
+            table = attacking.markdown(found)
         else:
             name = "suite"
             options = SuiteOptions(tuple(dict.fromkeys(systems)), turns, keys)
             document = asyncio.run(measure(options, directory, print_step))
+            write_json(directory / "suite.json", document)
             table = markdown(document)
-        (directory / f"{name}.json").write_text(json.dumps(document, indent=2) + "\n")
         (directory / f"{name}.md").write_text(table)
     print_step(f"results in {directory}")
     click.echo(table, nl=False)
@@ -462,20 +464,21 @@ def scale(
 ) -> None:
     """Measure the costs of a large store: memory, pauses, a restart, recovery from a lost disk, and a backup.
 
-    Writes all keys and then overwrites random ones, in bundles of 64. The files of all servers are kept in the
-    temporary directory (TMPDIR). Exits with 8 if a key does not contain the value that was written.
+    Writes all keys and then overwrites random ones, in bundles of 64. The files of all servers are kept in
+    /var/tmp, or in TMPDIR if that is set. Exits with 8 if a key does not contain the value that was written.
     """
     _require_extra()
+    from bft_bench.results import write_json
     from bft_bench.show import rate
     from bft_bench.suites.scale import ROWS, ScaleOptions, measure
 
     with results_directory(out) as directory:
         document = asyncio.run(measure(systems, ScaleOptions(keys, value_size, duration), print_step))
-        (directory / "scale.json").write_text(json.dumps(document, indent=2) + "\n")
+        write_json(directory / "scale.json", document)
     if as_json:
-        print_json(document)
+        print_json(msgspec.to_builtins(document))
         return
-    figures = document["figures"]
+    figures = document.figures
     rows = [(title, *(rate(found[name]) for found in figures.values())) for name, title in ROWS.items()]
     print_table(("", *(f"{system}#" for system in figures)), rows)
     click.echo(f"results in {directory}")
@@ -503,17 +506,18 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     """
     _require_extra()
     from bft_bench.reports import plots
+    from bft_bench.results import write_json
     from bft_bench.suites.growth import measure, rows
 
     warn("`bft bench growth` will be removed in 0.6; use `bft bench run --vary replicas=4,7,10` instead")
     with results_directory(out) as directory:
         document = asyncio.run(measure(sorted(set(sizes)), directory, print_step))
-        (directory / "growth.json").write_text(json.dumps(document, indent=2) + "\n")
-        plots.growth(document).savefig(directory / "growth.png")
+        write_json(directory / "growth.json", document)
+        plots.growth(document.figures).savefig(directory / "growth.png")
     if as_json:
-        print_json(document)
+        print_json(msgspec.to_builtins(document))
         return
-    figures = document["figures"]
+    figures = document.figures
     print_table(("replicas", *(f"{found['replicas']}#" for found in figures)), list(rows(figures)))
     click.echo(f"results in {directory}")
 

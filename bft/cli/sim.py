@@ -159,11 +159,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
         raise click.UsageError(f"--family cannot be used with --kind {kind}, which has no families of faults")
     _refuse_together("no_faults", "kind", "families")
     _refuse_together("replay", "seed", "seeds", "sizes", "kind", "families", "behaviours", "no_faults", "requests")
-    only = None
-    if kind:
-        only = RunKind(kind)
-    elif families or behaviours:
-        only = RunKind.FAULTS
+    only = RunKind(kind or RunKind.FAULTS) if kind or families or behaviours else None
     liars = _checked_behaviours(behaviours, sizes or (4,))
     chosen = Draw(_checked_families(families), only, liars, not no_faults, requests, harm)
     if seed is None and (replay or (no_faults and not _is_given("seeds"))):
@@ -176,7 +172,8 @@ def sim(  # noqa: PLR0917 - click passes them by name
         return [chosen.options(seed, n) for n in sizes or (default,)]
 
     if show_options:
-        for each in range(start, start + seeds) if seed is None else [seed]:
+        selected = range(start, start + seeds) if seed is None else [seed]
+        for each in selected:
             click.echo("\n".join(options.describe() for options in options_of(each)))
         return ExitCode.OK
     if seed is not None:
@@ -185,9 +182,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
         if shrink:
             options = _shrunk(options, seconds=60.0 if budget is None else budget)
         return _run_one(options, Cut(times_ns, seqs, housekeeping), show, is_traced=trace, liars=liars)
-    for name in ("shrink", "picture", "times_ns", "seqs", "housekeeping", "trace"):
-        if _is_given(name):
-            raise click.UsageError(f"{_flag(name)} requires a single run: select one with --seed")
+    _require_no_single_run_option()
     clusters = sizes if sizes or only is RunKind.DENSE else (4, 7)
     summary = _run_campaign(
         run_seeds(range(start, start + seeds), clusters, jobs=jobs, draw=chosen),
@@ -213,6 +208,12 @@ def _refuse_together(name: str, *others: str) -> None:
     for other in others:
         if _is_given(name) and _is_given(other):
             raise click.UsageError(f"{_flag(name)} cannot be used with {_flag(other)}")
+
+
+def _require_no_single_run_option() -> None:
+    for name in ("shrink", "picture", "times_ns", "seqs", "housekeeping", "trace"):
+        if _is_given(name):
+            raise click.UsageError(f"{_flag(name)} requires a single run: select one with --seed")
 
 
 def _count_lies(liars: Sequence[tuple[int, str]], lies: Mapping[int, int], *, is_quiet: bool = False) -> int:
@@ -366,7 +367,7 @@ def _run_one(
     liars: Sequence[tuple[int, str]],
 ) -> int:
     from bft.sim import simulation
-    from bft.sim.story.recording import Recording
+    from bft.sim.machine.recording import Recording
     from bft.sim.story.selection import Story
     from bft.sim.violation import Violation
 

@@ -7,7 +7,8 @@ lies. Like the log, the record belongs to the process, and so outlives its conne
 import _thread
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -90,3 +91,18 @@ class LieRecord:
 
 
 LIES: Final = LieRecord()
+
+
+@contextmanager
+def expecting_lies(replicas: Iterable[ReplicaId]) -> Iterator[None]:
+    """Give no advice about these replicas during the block, because they were told to lie."""
+    sources = tuple([f"replica {replica} of epoch " for replica in replicas])
+
+    def is_news(record: logging.LogRecord) -> bool:
+        return not record.getMessage().startswith(sources)
+
+    _log.addFilter(is_news)
+    try:
+        yield
+    finally:
+        _log.removeFilter(is_news)

@@ -28,12 +28,12 @@ from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.dialling import Dialling
 from bft.sim.machine.hosts import Carrier, Host
 from bft.sim.machine.network import FIRST_NEWCOMER, Address, SimulatedNetwork
+from bft.sim.machine.recording import Milestone, Recording, statement_in
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed
-from bft.sim.story.recording import Milestone, Recording, statement_in
 
 
 class World(Protocol):

@@ -50,6 +50,7 @@ from bft.sim.machine.checked_tree import CheckedTree
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.network import FIRST_CLIENT, Address, SimulatedNetwork
 from bft.sim.machine.observed_state import UPGRADE_PATH, UPGRADED
+from bft.sim.machine.recording import Milestone, Recording
 from bft.sim.members import HOSTILE, Members
 from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
@@ -59,7 +60,6 @@ from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.keyed import KeyedRegistry
 from bft.sim.signatures.symbolic import Registry, Sealed, symbolic_change
 from bft.sim.small_limits import replaced
-from bft.sim.story.recording import Milestone, Recording
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
 

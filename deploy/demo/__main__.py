@@ -21,7 +21,9 @@ from typing import Any, Final
 from rich.console import Console
 
 import bft
+from bft.client.lies import expecting_lies
 from bft.errors import BftError
+from bft.kv import Entry
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.ops.status.observation import observe, open_present
@@ -140,9 +142,9 @@ async def demo(cluster: DemoCluster, show: Show, *, concurrency: int, seconds: f
         found.check("replica 0 kept lying as a backup", kept_lying)
         await _evidence(cluster, show, found)
         show.step(f"reading back all {len(load.written)} acknowledged values")
-        found.check("every acknowledged write is there", await _all_there(store, load))
+        found.check("every acknowledged write is there once, and no other", await _all_there(store, load))
     await _settled(cluster, show, found)
-    found.check("no error reached a client", not load.errors)
+    found.check("no error or wrong answer reached a client", not load.errors)
     show.result(load, found)
     for error in load.errors[:5]:
         show.line(f"client error: {error}")
@@ -167,9 +169,8 @@ async def _sequential(store: bft.Client, show: Show) -> None:
     for number in range(_SEQUENTIAL_KEYS):
         key = f"hand/{number:02}".encode()
         value = f"value {number}".encode()
-        await store.put(key, value)
-        entry = await store.get(key)
-        if entry is None or entry.value != value:
+        revision = await store.put(key, value)
+        if await store.get(key) != Entry(value, mod_revision=revision, create_revision=revision, version=1):
             raise DemoFailed(f"{key.decode()} does not contain the value that was written")
 
 
@@ -226,8 +227,7 @@ async def _evidence(cluster: DemoCluster, show: Show, found: Findings) -> None:
 
 
 async def _all_there(store: bft.Client, load: DemoLoad) -> bool:
-    held = {key: entry.value async for key, entry in store.scan(prefix=b"load/")}
-    return all(held.get(key) == value for key, value in load.written.items())
+    return {key: entry async for key, entry in store.scan(prefix=b"load/")} == load.written
 
 
 async def _settled(cluster: DemoCluster, show: Show, found: Findings) -> None:
@@ -281,7 +281,7 @@ def main(arguments: Sequence[str]) -> int:
     show = Show(Console(highlight=False, width=None if sys.stdout.isatty() else 120))
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # treat SIGTERM like Ctrl-C
     try:
-        with _temporary_cluster(show, keep=options.keep) as cluster:
+        with _temporary_cluster(show, keep=options.keep) as cluster, expecting_lies([EQUIVOCATOR]):
             found = asyncio.run(demo(cluster, show, concurrency=options.concurrency, seconds=options.seconds))
             if not found.verdict:
                 raise DemoFailed("at least one check failed")

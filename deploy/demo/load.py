@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from bft.client import Client
 from bft.errors import BftError
+from bft.kv import Entry
 
 T = TypeVar("T")
 
@@ -47,7 +48,8 @@ class DemoLoad:
         self._concurrency = concurrency
         self._stop = False
         self._last_s = time.monotonic()
-        self.written: dict[bytes, bytes] = {}  # acknowledged writes, which must be readable afterwards
+        self.written: dict[bytes, Entry] = {}  # what the acknowledged writes must have stored
+        self._revision = 0  # the highest that was acknowledged
         self.errors: list[str] = []
         self.longest_pause_s = 0.0  # the longest time during which no operation completed
         self.phases: list[PhaseStats] = []
@@ -86,15 +88,21 @@ class DemoLoad:
             key = f"load/{worker:03}/{number:06}".encode()
             value = secrets.token_bytes(_VALUE_BYTES)
             number += 1
+            earlier = self._revision
             try:
-                await self._timed(self._store.put(key, value))
-                self.written[key] = value
+                revision = await self._timed(self._store.put(key, value))
+                self._revision = max(self._revision, revision)
+                self.written[key] = Entry(value, mod_revision=revision, create_revision=revision, version=1)
                 entry = await self._timed(self._store.get(key))
             except BftError as error:
                 self.errors.append(f"{type(error).__name__}: {error}")
                 continue
-            if entry is None or entry.value != value:
-                self.errors.append(f"{key.decode()} does not contain the value that was written")
+            if revision <= earlier:
+                self.errors.append(
+                    f"{key.decode()} got revision {revision}, although {earlier} was acknowledged before"
+                )
+            if entry != self.written[key]:
+                self.errors.append(f"{key.decode()} does not contain exactly the one write that was acknowledged")
 
     async def _timed(self, call: Awaitable[T]) -> T:
         begin = time.monotonic()

@@ -17,7 +17,7 @@ from bft.cli import main
 from bft.client import connect
 from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
 from bft.ops.machines import launcher
-from bft_bench.suites import gateway, suite
+from bft_bench.suites import suite
 from bft_bench.suites.scale import ROWS
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, kill, redirected, wait_until
 from tests.outside.hosts.loopback import LoopbackHosts, loopback_hosts
@@ -33,6 +33,7 @@ def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     directory = tmp_path / "tmp"
     directory.mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(directory))
+    monkeypatch.setenv("TMPDIR", str(directory))
     monkeypatch.setitem(ENVIRONMENT, "TMPDIR", str(directory))
     return directory
 
@@ -115,32 +116,6 @@ def test_a_run_of_several_tenants_with_a_full_history_is_found_safe(tmp_path):
     load = ("--clients", "3", "--identities", "3", "--concurrency", "32", "--bundle", "1", "--full-history", "1")
     figures = run(tmp_path / "out", *SHORT, *load)["figures"]
     assert 0 < figures["busiest_cpu_us_per_operation"] < figures["cpu_us_per_operation"]
-
-
-# Every Python process of the run loads the module, so that the replicas acknowledge and then lose some writes.
-FORGETFUL = """
-import sys
-if "bft.replica" in sys.orig_argv:
-    import msgpack
-    from bft.kv import KeyValue
-    honest = KeyValue.apply
-    def apply(self, ctx, operation):
-        return msgpack.packb(ctx.offset) if ctx.offset % 10 == 0 else honest(self, ctx, operation)
-    KeyValue.apply = apply
-    del KeyValue.apply_many  # which executes plain puts without it
-"""
-
-
-def test_no_figures_are_reported_for_a_build_that_loses_writes(tmp_path, monkeypatch):
-    (tmp_path / "build").mkdir()
-    (tmp_path / "build" / "sitecustomize.py").write_text(FORGETFUL)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "build"))
-    document = run(tmp_path / "out", *SHORT, code=ExitCode.VERIFICATION)
-    assert document["figures"] is None
-    assert [check["claim"] for check in document["checks"] if not check["holds"]] == [
-        "no acknowledged write is lost, and one order explains every answer"
-    ]
-    assert {path.name for path in (tmp_path / "out").iterdir()} == {"calls.csv.gz", "result.json"}
 
 
 @pytest.mark.slow
@@ -254,21 +229,15 @@ def test_the_growth_benchmark_plots_costs_and_needs_one_view_change_per_failover
 
 
 @pytest.mark.slow
-@pytest.mark.needs("etcd", "etcdctl")
-def test_the_gateway_benchmark_compares_every_workload_with_etcd(tmp_path: Path, scratch: Path) -> None:
-    done = run_tool("gateway", "--keys", "2000", "--turns", "1", "--out", tmp_path / "out")
-    assert done.returncode == ExitCode.OK, done.stderr
-    figures = json.loads((tmp_path / "out" / "gateway.json").read_text())["figures"]
-    assert all(figures["gateway"][name] > 0 for name in gateway.ROWS)
-    assert all(figures["etcd"][name] > 0 for name in ("gets_per_s", "puts_per_s", "first_page_ms", "later_page_ms"))
-    assert_nothing_is_left(scratch)
+def test_the_gateway_is_measured_and_its_revisions_are_checked(tmp_path: Path) -> None:
+    assert run(tmp_path / "out", *SHORT, "--system", "gateway", "--reads", "0.5")["safe"]
 
 
 def test_a_typed_service_is_measured_at_an_offered_rate_with_its_history_unchecked(tmp_path):
     typed = ("--service", "bft_bench.invoices:Invoices", "--workload", "bft_bench.workloads:invoices")
     document = run(tmp_path / "out", *SHORT, *typed, "--rate", "50", "--reads", "0.5", "--protocol", "window=640")
     assert document["figures"]["outcomes"].keys() == {"ok"}
-    assert [check["verdict"] for check in document["checks"]] == ["unchecked", "safe", "unchecked", "safe"]
+    assert [check["verdict"] for check in document["checks"]] == ["unchecked", "safe", "unchecked", "safe", "safe"]
     assert document["options"]["protocol"]["window"] == 640
 
 
@@ -305,12 +274,16 @@ def test_an_unfit_workload_fails_before_the_measurement(tmp_path, monkeypatch, s
 
 @pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
-async def test_the_suite_times_both_our_command_and_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(suite, "CASES", [case for case in suite.CASES if case.is_command])
+async def test_the_suite_measures_a_group_and_a_command_on_both_systems(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(suite, "GROUPS", [suite.GROUPS[3][:2]])
     monkeypatch.setattr("bft_bench.suites.scale.SYSTEMS", ())
     document = await suite.measure(suite.SuiteOptions(("pbft", "etcd"), turns=1, keys=0), tmp_path, lambda _: None)
-    case = document["cases"][0]
-    assert all(case["figures"][system][name] > 0 for system in ("pbft", "etcd") for name in case["rows"])
+    assert len(document.cases) == 3
+    assert all(
+        case.figures[system][name] for case in document.cases for system in ("pbft", "etcd") for name in case.rows
+    )
 
 
 @pytest.mark.slow

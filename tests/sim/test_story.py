@@ -6,10 +6,10 @@ import pytest
 
 from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector
 from bft.sim.dense import draw_dense
+from bft.sim.machine.recording import Recording
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import simulate
-from bft.sim.story.recording import Recording
 from bft.sim.story.selection import Cut, Story
 from bft.sim.story.text import LINES_MAX, tell
 from bft.sim.violation import Violation

@@ -1,23 +1,14 @@
 """Reconstruct from the replicas' statuses what happened during a run: view changes, lies and convictions."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, TypeAlias
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, TypeAlias
 
+from bft.common.config.status import LieCounts
+from bft_bench.documents import FaultReport, Misdeeds, ViewChangeSpan
 from bft_bench.faults import Fault
 from bft_bench.systems.statuses import Status
 
-MISDEEDS: Final = ("altered", "delayed", "dropped", "invented")
 ViewEvent: TypeAlias = tuple[float, int, int, bool]  # time, replica, view, whether the view was entered
-
-
-@dataclass(frozen=True, slots=True)
-class ViewChangeSpan:
-    """The span of a view change, from the first replica leaving a view until enough have entered the next."""
-
-    view: int  # the new view
-    begin_s: float
-    end_s: float
 
 
 class Injection(NamedTuple):
@@ -56,9 +47,9 @@ class RunEvents:
         self._origins = origins
         self._correct = {number: status for number, status in enumerate(statuses) if status and number not in faulty}
         events = [
-            (self._at(replica, event["time"]), replica, event["view"], event["is_entered"])
+            (self._at(replica, event.time), replica, event.view, event.is_entered)
             for replica, status in self._correct.items()
-            for event in status.get("view_events", ())
+            for event in status.view_events
         ]
         tolerated = (len(statuses) - 1) // 3
         self._changes = view_changes(events, max(tolerated + 1, min(len(self._correct), len(statuses) - tolerated)))
@@ -66,36 +57,38 @@ class RunEvents:
     def changes_until(self, end_s: float) -> list[ViewChangeSpan]:
         return [change for change in self._changes if change.end_s > 0 and change.begin_s < end_s]
 
-    def of_fault(self, injection: Injection) -> dict[str, Any]:
-        """Describe what a faulty replica did, and how the others reacted.  `acted` is None if it did not report."""
+    def of_fault(self, injection: Injection) -> FaultReport:
+        """Describe what a faulty replica did, and how the others reacted."""
         fault = injection.fault
         status = self._statuses[fault.replica] if self._statuses else None  # etcd has no statuses
-        reported = (status or {}).get("misbehaviour")
-        messages = {subject: self._counted(fault.replica, counts) for subject, counts in (reported or {}).items()}
-        lies = sum(counts[misdeed] for counts in messages.values() for misdeed in MISDEEDS)
-        acted = None if reported is None else lies > 0
-        return {
-            "name": f"replica {fault.replica}: {fault.behaviour}",
-            "begin_s": injection.begin_s,
-            "end_s": injection.end_s,
-            "acted": fault.is_outage or acted,
-            "lies": lies,
-            "messages": messages,
-            "convicted_after_s": _delay(injection.begin_s, self._convictions_of(fault.replica)),
-            "replaced_after_s": _delay(injection.begin_s, self._replacements_of(fault.replica)),
+        reported = None if status is None else status.misbehaviour
+        messages: dict[str, Misdeeds] = {
+            subject: self._counted(fault.replica, counts) for subject, counts in (reported or {}).items()
         }
+        lies = sum(sum(misdeeds.counts.values()) for misdeeds in messages.values())
+        return FaultReport(
+            name=f"replica {fault.replica}: {fault.behaviour}",
+            begin_s=injection.begin_s,
+            end_s=injection.end_s,
+            acted=fault.is_outage or (None if reported is None else lies > 0),
+            lies=lies,
+            messages=messages,
+            convicted_after_s=_delay(injection.begin_s, self._convictions_of(fault.replica)),
+            replaced_after_s=_delay(injection.begin_s, self._replacements_of(fault.replica)),
+        )
 
-    def _counted(self, replica: int, counts: Mapping[str, Any]) -> dict[str, float]:
-        times = {"first_s": self._at(replica, counts["first_time"]), "last_s": self._at(replica, counts["last_time"])}
-        return {misdeed: counts[misdeed] for misdeed in MISDEEDS} | times
+    def _counted(self, replica: int, lies: LieCounts) -> Misdeeds:
+        first_s = self._at(replica, lies.first_time)
+        last_s = self._at(replica, lies.last_time)
+        return Misdeeds(lies.altered, lies.delayed, lies.dropped, lies.invented, first_s, last_s)
 
     def _convictions_of(self, accused: int) -> list[float]:
         """Return when each correct replica obtained a proof against `accused`."""
         return [
-            self._at(replica, proof["time"])
+            self._at(replica, proof.time)
             for replica, status in self._correct.items()
-            for proof in status["evidence"]
-            if proof["accused"] == accused
+            for proof in status.evidence
+            if proof.accused == accused
         ]
 
     def _replacements_of(self, replica: int) -> list[float]:

@@ -1,22 +1,24 @@
 """Pure functions that derive the figures of a run from the records of its calls.  All percentiles are exact."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
+from msgspec import structs
 
+from bft_bench.documents import FaultReport, Figures, GeneratorLag, Interval, Percentiles, Period
 from bft_bench.load.calls import Calls, Numbers
 
 INTERVAL_S: Final = 0.1
-PERCENTILES: Final = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "p99.9": 99.9, "max": 100.0}
+PERCENTILES: Final[Percentiles] = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "p99.9": 99.9, "max": 100.0}
 _PERIOD_S_MIN: Final = 0.1  # a shorter period before or after a fault has no figures
 # The generator has kept up if its own delay is below either limit, both at the median and at p99.
 _LAG_SHARE_MAX: Final = 0.2  # of the latency
-_LAG_MS_MAX: Final = {"p50": 2.0, "p99": 20.0}
+_LAG_MS_MAX: Final[Percentiles] = {"p50": 2.0, "p99": 20.0}
 
 
-def percentiles(values: Numbers, weights: Numbers | None = None) -> dict[str, float]:
+def percentiles(values: Numbers, weights: Numbers | None = None) -> Percentiles:
     """Return for each percentile the smallest value that this share of the weight does not exceed, or {} for none."""
     if not len(values):
         return {}
@@ -27,7 +29,7 @@ def percentiles(values: Numbers, weights: Numbers | None = None) -> dict[str, fl
     return {name: round(float(values[order[rank]]), 3) for name, rank in zip(PERCENTILES, ranks, strict=True)}
 
 
-def speed(calls: Calls, begin_s: float, end_s: float, *, of: Calls | None = None) -> dict[str, Any]:
+def speed(calls: Calls, begin_s: float, end_s: float, *, of: Calls | None = None) -> Period:
     """Return the figures of a period.
 
     Throughput counts the calls that succeeded in it.  The other figures describe the calls `of`, by default all that
@@ -38,34 +40,49 @@ def speed(calls: Calls, begin_s: float, end_s: float, *, of: Calls | None = None
     successes = calls.succeeded_between(begin_s, end_s)
     waited_s = np.minimum(own.ended_s, end_s) - np.maximum(own.due_s, begin_s)
     moments = np.concatenate(([begin_s], np.sort(successes.ended_s), [end_s]))
-    return {
-        "seconds": round(end_s - begin_s, 6),
-        "operations": len(successes),
-        "operations_per_s": round(len(successes) / (end_s - begin_s), 1),
-        "offered_per_s": round(int(((calls.due_s >= begin_s) & (calls.due_s < end_s)).sum()) / (end_s - begin_s), 1),
-        "outcomes": dict(own.outcomes),
-        "failed_share": float((~own.is_ok).mean()) if len(own) else 0.0,
-        "latency_ms": percentiles(own.latency_ms),
-        "latency_by_time_ms": percentiles(own.latency_ms, waited_s),
-        "longest_pause_s": round(float(np.diff(moments).max()), 3),
-    }
+    return Period(
+        seconds=round(end_s - begin_s, 6),
+        operations=len(successes),
+        operations_per_s=round(len(successes) / (end_s - begin_s), 1),
+        offered_per_s=round(int(((calls.due_s >= begin_s) & (calls.due_s < end_s)).sum()) / (end_s - begin_s), 1),
+        outcomes=dict(own.outcomes),
+        failed_share=float((~own.is_ok).mean()) if len(own) else 0.0,
+        latency_ms=percentiles(own.latency_ms),
+        latency_by_time_ms=percentiles(own.latency_ms, waited_s),
+        longest_pause_s=round(float(np.diff(moments).max()), 3),
+    )
 
 
-def around(calls: Calls, begin_s: float, end_s: float | None, seconds: float) -> dict[str, Any]:
+def around(calls: Calls, begin_s: float, end_s: float | None, seconds: float) -> list[Period | None]:
     """Return the figures before, during and after a fault.  A call that overlaps the fault counts only as during it."""
     end_s = seconds if end_s is None else min(end_s, seconds)
     measured = calls.in_flight_between(0.0, seconds)
-    found: dict[str, Any] = dict.fromkeys(("before", "during", "after"))
+    before = None
     if begin_s >= _PERIOD_S_MIN:
-        found["before"] = speed(calls, 0.0, begin_s, of=measured.where(measured.ended_s < begin_s))
-    if begin_s < end_s:
-        found["during"] = speed(calls, begin_s, end_s)
-    if seconds - end_s >= _PERIOD_S_MIN:
-        found["after"] = speed(calls, end_s, seconds, of=measured.where(measured.due_s >= end_s))
-    return found
+        before = speed(calls, 0.0, begin_s, of=measured.where(measured.ended_s < begin_s))
+    during = speed(calls, begin_s, end_s) if begin_s < end_s else None
+    return [before, during, _from_on(measured, end_s, seconds)]
 
 
-def timeline(calls: Calls, seconds: float) -> list[dict[str, Any]]:
+def _from_on(calls: Calls, begin_s: float, seconds: float) -> Period | None:
+    if seconds - begin_s < _PERIOD_S_MIN:
+        return None
+    return speed(calls, begin_s, seconds, of=calls.where(calls.due_s >= begin_s))
+
+
+def after_pause(calls: Calls, faults: Sequence[FaultReport], seconds: float) -> Period | None:
+    """Return the figures from the first answer after the last faulty primary was replaced, if any was.
+
+    The rate over the whole fault would depend on the length of the run more than on the fault.
+    """
+    replaced_s = [fault.begin_s + fault.replaced_after_s for fault in faults if fault.replaced_after_s is not None]
+    if not replaced_s:
+        return None
+    answered_s = calls.succeeded_between(max(replaced_s), seconds).ended_s.min(initial=seconds)
+    return _from_on(calls, float(answered_s), seconds)
+
+
+def timeline(calls: Calls, seconds: float) -> list[Interval]:
     """Return the number of successful calls that ended in each 100 ms, with their median and maximum latency."""
     successes = calls.succeeded_between(0.0, seconds)
     order = np.argsort(successes.ended_s)
@@ -75,26 +92,19 @@ def timeline(calls: Calls, seconds: float) -> list[dict[str, Any]]:
     lines = []
     for begin_s, (first, following) in zip(begins_s.tolist(), pairwise(firsts), strict=True):
         latency = percentiles(elapsed_ms[first:following])
-        lines.append(
-            {
-                "begin_s": round(begin_s, 1),
-                "operations": following - first,
-                "p50_ms": latency.get("p50"),
-                "max_ms": latency.get("max"),
-            }
-        )
+        lines.append(Interval(round(begin_s, 1), following - first, latency.get("p50"), latency.get("max")))
     return lines
 
 
-def generator(calls: Calls) -> dict[str, Any]:
-    """Return how late the generator started the calls that it was free to start, and how many it had to queue."""
+def generator(calls: Calls) -> GeneratorLag:
+    """Return whether the generator has kept up."""
     free = calls.where(~calls.was_queued)
     lag_ms = percentiles((free.sent_s - free.due_s) * 1000)
     latency_ms = percentiles(free.elapsed_ms)
     kept_up = not lag_ms or all(
         lag_ms[name] <= max(limit_ms, _LAG_SHARE_MAX * latency_ms[name]) for name, limit_ms in _LAG_MS_MAX.items()
     )
-    return {"kept_up": kept_up, "lag_ms": lag_ms, "queued": len(calls) - len(free)}
+    return GeneratorLag(kept_up, lag_ms, len(calls) - len(free))
 
 
 def latency_growth(calls: Calls) -> float:
@@ -108,18 +118,21 @@ def latency_growth(calls: Calls) -> float:
     return round(float(gained_s / max(passed_s, INTERVAL_S)), 4)
 
 
-def of_calls(calls: Calls, seconds: float, faults: Sequence[Mapping[str, Any]] = ()) -> dict[str, Any]:
-    """Return all figures that derive from the records.  Each fault needs `begin_s` and `end_s`."""
-    first_s = min((fault["begin_s"] for fault in faults), default=0.0)
-    first = around(calls, first_s, None, seconds) if first_s >= _PERIOD_S_MIN else {}
+def of_calls(calls: Calls, seconds: float, faults: Sequence[FaultReport] = ()) -> Figures:
+    """Return all figures that derive from the records, and fill in the periods of the faults."""
     measured = calls.in_flight_between(0.0, seconds)
-    return {
-        **speed(calls, 0.0, seconds),
-        "errors": dict(calls.errors),
-        "generator": generator(measured),
-        "latency_growth": latency_growth(measured),
-        "faults": [{**fault, **around(calls, fault["begin_s"], fault["end_s"], seconds)} for fault in faults],
-        "before_fault": first.get("before"),
-        "since_fault": first.get("during"),
-        "timeline": timeline(calls, seconds),
-    }
+    figures = Figures(
+        **structs.asdict(speed(calls, 0.0, seconds)),
+        errors=dict(calls.errors),
+        generator=generator(measured),
+        latency_growth=latency_growth(measured),
+        timeline=timeline(calls, seconds),
+        faults=list(faults),
+        after_pause=after_pause(measured, faults, seconds),
+    )
+    for fault in faults:
+        fault.before, fault.during, fault.after = around(calls, fault.begin_s, fault.end_s, seconds)
+    first_s = min((fault.begin_s for fault in faults), default=0.0)
+    if first_s >= _PERIOD_S_MIN:
+        figures.before_fault, figures.since_fault, _ = around(calls, first_s, None, seconds)
+    return figures

@@ -37,19 +37,19 @@ class ResourceUse:
     @classmethod
     def reported(cls, statuses: Sequence[Status], seconds: float) -> Self:
         """Return the counters that replicas report about themselves.  They may run on different machines."""
-        usages = [status and status["usage"] for status in statuses]
+        usages = [status.usage if status else None for status in statuses]
         return cls(
             seconds=seconds,
             busy_s=0.0,
-            servers_s=[usage["cpu_us"] / 1e6 if usage else None for usage in usages],
+            servers_s=[usage.cpu_us / 1e6 if usage else None for usage in usages],
             threads_s={
                 (replica, thread): cpu_us / 1e6
                 for replica, usage in enumerate(usages)
                 if usage
-                for thread, cpu_us in usage["threads_cpu_us"].items()
+                for thread, cpu_us in usage.threads_cpu_us.items()
             },
             load_s=(),
-            resident_mb=[usage["resident_bytes"] / 2**20 if usage else None for usage in usages],
+            resident_mb=[usage.resident_bytes / 2**20 if usage else None for usage in usages],
         )
 
     def since(self, first: Self) -> "ResourceUse":

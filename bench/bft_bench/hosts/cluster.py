@@ -9,9 +9,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final
-
-import msgspec
+from typing import Final
 
 from bft.common.config import Address, dump_replica, load_cluster
 from bft.common.escaping import plain
@@ -19,6 +17,7 @@ from bft.errors import EnvironmentFailure
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory
 from bft.ops.status.health import judge
 from bft.ops.status.observation import observe
+from bft_bench.documents import Host, Machine
 from bft_bench.helper import output_of, spawn, together
 from bft_bench.hosts.build import files_of, packed
 from bft_bench.hosts.connection import Connection
@@ -26,21 +25,9 @@ from bft_bench.hosts.replica import round_trip_ms
 from bft_bench.options import BenchOptions
 from bft_bench.systems.base import POLL_S
 from bft_bench.systems.pbft import PbftSystem
-from bft_bench.systems.statuses import Status
 
 _READY_S: Final = 60.0
 _CLOCK_SAMPLES: Final = 5
-
-
-class _Hardware(msgspec.Struct):
-    """The part of `bft_bench.machine.describe` that differs between the hosts."""
-
-    python: str
-    python_has_pgo: bool
-    cpu: str
-    cores: int
-    memory_mb: int
-    kernel: str
 
 
 class RemoteReplica:
@@ -59,7 +46,7 @@ class RemoteReplica:
     async def send_signal(self, replica: int, number: int) -> bool:
         return bool(await self.connection.call("send_signal", replica, number, returns=bool))
 
-    async def survey(self) -> dict[str, Any]:
+    async def survey(self) -> Host:
         """Find the addresses, read the clock, and describe the host for result.json."""
         host, port = await self.connection.call("listen", returns=tuple[str, int])
         try:
@@ -67,15 +54,15 @@ class RemoteReplica:
         except ValueError as error:
             raise self.connection.failure(f"{error}; let ssh connect to an address that the others can reach") from None
         load_ms = await self._find_route()
-        hardware = await self.connection.call("describe", returns=_Hardware)
+        hardware = await self.connection.call("describe", returns=Machine)
         _, self.clock_lead_s = min([await self._read_clock() for _ in range(_CLOCK_SAMPLES)])
-        return {
-            "host": self.connection.host,
-            "address": self.peer.host,
-            "machine": msgspec.to_builtins(hardware),
-            "clock_offset_ms": round(1000 * (time.monotonic() + self.clock_lead_s - time.time()), 3),
-            "load_round_trip_ms": load_ms,
-        }
+        return Host(
+            host=self.connection.host,
+            address=self.peer.host,
+            machine=hardware,
+            clock_offset_ms=round(1000 * (time.monotonic() + self.clock_lead_s - time.time()), 3),
+            load_round_trip_ms=load_ms,
+        )
 
     async def round_trips_ms(self, replicas: Sequence["RemoteReplica"]) -> list[float]:
         """Return the round-trip time to each replica, with 0 for this one."""
@@ -147,7 +134,7 @@ class RemoteCluster(PbftSystem):
         """Return no process, so that the CPU times come from the replicas' statuses."""
         return []
 
-    def wall_clock_lead_s(self, replica: int, status: Status) -> float:
+    def wall_clock_lead_s(self, replica: int) -> float:
         return self._remotes[replica].clock_lead_s
 
     async def logs(self) -> list[bytes]:
@@ -160,9 +147,10 @@ class RemoteCluster(PbftSystem):
         return {}  # the service is part of the installation
 
     async def _start(self) -> None:
-        surveys = await together(*(remote.survey() for remote in self._remotes))
+        self.hosts = await together(*(remote.survey() for remote in self._remotes))
         times = await together(*(remote.round_trips_ms(self._remotes) for remote in self._remotes))
-        self.hosts = [survey | {"round_trips_ms": own} for survey, own in zip(surveys, times, strict=True)]
+        for host, own in zip(self.hosts, times, strict=True):
+            host.round_trips_ms = own
         self._set_addresses()
         await together(*map(self._start_replica, self.replicas))
         await self._until_ready()

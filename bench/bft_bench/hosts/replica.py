@@ -7,6 +7,8 @@ import sys
 import time
 from typing import Any, Final
 
+import msgspec
+
 from bft.common.config.addresses import ALL_IPV4_ADDRESSES
 from bft.ops.directory import replica_directory
 from bft.ops.free_addresses import free_base_port
@@ -53,7 +55,8 @@ class HostedReplica(ReplicaProcesses):
         return time.time()
 
     def describe(self) -> dict[str, Any]:
-        return machine.describe()
+        described: dict[str, Any] = msgspec.to_builtins(machine.describe())
+        return described
 
     def receive(self, archive: str) -> None:
         """Store the replica's files, and leave the port to it."""

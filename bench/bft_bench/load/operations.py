@@ -1,85 +1,42 @@
-"""Record the operations of a run, and check that they are linearizable.
+"""Record every put and get of a run, with all that the client was told about it.
 
 All tasks write and read the same keys, and every written value is unique.  Lost writes, duplicated writes and stale
 reads can therefore all be detected without trusting anything that the system under test reports.
 """
 
-from collections.abc import Iterable
-from typing import Any, Final, TypeAlias
+import struct
+from enum import IntEnum, unique
+from typing import Final
 
-from bft.sim.linearizability.checks import CheckResult, check
-from bft.sim.linearizability.history import GetAction, PutAction, RecordedCall
-
-OPERATIONS_MAX: Final = 100_000  # the number that are checked, which takes a few seconds on one core
-
-# key, client, name of the write (None: a read), of the write that was read, invoked, returned (None: unknown outcome)
-Row: TypeAlias = tuple[int, int, str | None, str | None, int, int | None]
-
-
-def value_of(name: str, size: int) -> bytes:
-    """Return the value to write: the write's name, padded to `size` bytes."""
-    return name.encode().ljust(size, b".")
+#: An operation's key, whether it is a put, its `Fate`, a write's number, its revision, invoked and returned in ns.
+#: The number is the put's own, or that of the write that a get found.
+OPERATION: Final = struct.Struct("<i?Bqqqq")
+ABSENT: Final = 0  # in place of a write's number: the key did not exist
+GARBLED: Final = -1  # in place of a write's number: the value has none
+NO_REVISION: Final = 0
+_DIGITS_MAX: Final = 16
 
 
-def name_of(value: bytes | None, size: int) -> str | None:
-    """Return the name of the write that produced `value`.  A corrupted value is returned whole, matching no write."""
+@unique
+class Fate(IntEnum):
+    """What the client was told about an operation."""
+
+    DONE = 0
+    UNKNOWN = 1  # it may have been executed, or may be later
+    NOT_EXECUTED = 2
+    REFUSED = 3  # executed by the service, without an effect
+    RESULT_LOST = 4  # executed
+
+
+def value_of(number: int, size: int) -> bytes:
+    """Return the value to write: the write's number, padded to `size` bytes."""
+    return (b"%d" % number).ljust(size, b".")
+
+
+def number_of(value: bytes | None, size: int) -> int:
+    """Return the number of the write that produced exactly this value, or ABSENT or GARBLED."""
     if value is None:
-        return None
-    stripped = value.rstrip(b".")
-    if stripped.ljust(size, b".") == value:
-        return stripped.decode(errors="replace")
-    return value.decode(errors="replace")
-
-
-class OperationLog:
-    """A bounded log of the operations performed by one load process.
-
-    Whenever the log grows too large, the upper half of the keys is dropped.  A long run is therefore checked on a
-    subset of the keys, but with the complete history of each key in that subset.  If a single key is too much, the log
-    ends at `until_ns`.
-    """
-
-    def __init__(self, keys: int, operations_max: int) -> None:
-        self.keys = keys  # keys with a lower number are checked
-        self.until_ns: int | None = None  # the log contains the operations that were invoked up to then
-        self.rows: list[Row] = []
-        self._operations_max = operations_max
-
-    def add(self, row: Row) -> None:
-        if row[0] >= self.keys:
-            return
-        if self.until_ns is not None:
-            if row[4] <= self.until_ns:
-                self.rows.append(row)
-            return
-        self.rows.append(row)
-        if len(self.rows) <= self._operations_max:
-            return
-        if self.keys == 1:
-            self.until_ns = row[4]
-        else:
-            self.keys //= 2
-            self.rows = [kept for kept in self.rows if kept[0] < self.keys]
-
-
-def beginning_of(rows: Iterable[Row], until_ns: int) -> list[Row]:
-    """Return the history up to a moment: the reads that had returned, and every write that they could have seen."""
-    kept = []
-    for row in rows:
-        _, _, written, _, invoked_ns, returned_ns = row
-        decisive_ns = returned_ns if written is None else invoked_ns
-        if decisive_ns is not None and decisive_ns <= until_ns:
-            kept.append(row)
-    return kept
-
-
-def judge(rows: Iterable[Row]) -> CheckResult:
-    """Check whether some order of the operations explains every result and is consistent with real time."""
-    return check(map(_operation, rows))
-
-
-def _operation(row: Any) -> RecordedCall:
-    key, client, written, found, invoked_ns, returned_ns = row
-    name = b"%d" % key
-    action = GetAction(name) if written is None else PutAction(name, written.encode())
-    return RecordedCall(f"client {client}", action, invoked_ns, returned_ns, None if found is None else found.encode())
+        return ABSENT
+    digits = value.rstrip(b".")
+    is_number = digits.isdigit() and len(digits) <= _DIGITS_MAX and not digits.startswith(b"0")
+    return int(digits) if is_number and len(value) == size else GARBLED

@@ -6,8 +6,9 @@ import os
 import secrets
 import sys
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +20,9 @@ from bft.errors import BftError
 from bft_bench import helper
 from bft_bench.helper import Helper
 from bft_bench.load.calls import Calls
-from bft_bench.load.operations import OPERATIONS_MAX, Row
+from bft_bench.load.history import History
+from bft_bench.load.messages import Plan, Records, Totals
+from bft_bench.load.operations import Fate
 from bft_bench.options import BenchOptions
 from bft_crypto.names import prefix_of
 
@@ -28,20 +31,19 @@ _START_S: Final = 0.02  # until every process has received the start time
 
 @dataclass(frozen=True, slots=True)
 class LoadRecord:
-    """A summary and log of all operations performed by the load."""
+    """All that the load was told."""
 
-    acknowledged: int
-    fast_reads: int  # acknowledged operations that were answered without being ordered
-    failed: int  # operations with an unknown outcome
-    keys: int  # keys with a lower number have all their operations in `rows`
-    rows: list[Row]
-    until_ns: int | None = None  # if set, `rows` lacks the operations that were invoked later
-    has_used_sdk: bool = False  # whether the workload made further calls, which are neither counted nor logged
+    history: History
+    fast_reads: int = 0
+    unlogged: int = 0  # executed operations of the benchmark itself
+    refusals: Counter[str] = field(default_factory=Counter)
+    falsehoods: Counter[str] = field(default_factory=Counter)
+    has_used_sdk: bool = False
 
     @property
     def ordered(self) -> int:
-        """The number of acknowledged operations that the replicas must have executed: writes and ordered reads."""
-        return self.acknowledged - self.fast_reads
+        """The number of operations that the replicas must have executed."""
+        return self.history.count(Fate.DONE, Fate.REFUSED, Fate.RESULT_LOST) - self.fast_reads + self.unlogged
 
 
 class LoadGenerator:
@@ -64,21 +66,21 @@ class LoadGenerator:
         """Run the load for a measurement that starts at `begin_s`, and return all its calls.  Raises BftError."""
         command = (int((begin_s - warmup_s) * 1e9), int((begin_s + seconds) * 1e9))
         answers = await helper.together(*(worker.ask(command) for worker in self._workers))
-        parts = ((Path(part["file"]).read_bytes(), part["kinds"]) for part in answers)  # noqa: ASYNC240 (in a thread)
+        records = [helper.typed(answer, Records) for answer in answers]
+        parts = ((each.file.read_bytes(), each.kinds) for each in records)
         return await asyncio.to_thread(Calls.of_generators, parts, int(begin_s * 1e9))
 
     async def finish(self) -> LoadRecord:
         """Stop the load and return the log of its operations.  Raises BftError."""
         answers = await helper.together(*(worker.finish() for worker in self._workers))
-        keys = min(part["keys"] for part in answers)
+        totals = [helper.typed(answer, Totals) for answer in answers]
         return LoadRecord(
-            acknowledged=sum(part["acknowledged"] for part in answers),
-            fast_reads=sum(part["fast_reads"] for part in answers),
-            failed=sum(part["failed"] for part in answers),
-            keys=keys,
-            rows=[tuple(row) for part in answers for row in part["rows"] if row[0] < keys],
-            until_ns=min(filter(None, [part["until_ns"] for part in answers]), default=None),
-            has_used_sdk=any(part["has_used_sdk"] for part in answers),
+            history=await asyncio.to_thread(History.of, (each.log.read_bytes() for each in totals)),
+            fast_reads=sum(each.fast_reads for each in totals),
+            unlogged=sum(each.other_reads for each in totals),
+            refusals=sum([Counter(each.refusals) for each in totals], Counter()),
+            falsehoods=sum([Counter(each.falsehoods) for each in totals], Counter()),
+            has_used_sdk=any(each.has_used_sdk for each in totals),
         )
 
 
@@ -95,12 +97,8 @@ async def connected(options: BenchOptions, directory: Path, scratch: Path) -> As
         # The argument tells `bft_bench.janitor` which run the process belongs to.
         processes = [helper.started("bft_bench.load.worker", str(scratch)) for _ in range(count)]
         workers = [await stack.enter_async_context(process) for process in processes]
-        plan = {"options": options.for_helper(), "directory": str(directory), "prefix": prefix}
-        shares = [
-            {"clients": list(range(number, options.clients, count)), "operations_max": OPERATIONS_MAX // count}
-            for number in range(count)
-        ]
-        await helper.together(*(worker.ask(plan | share) for worker, share in zip(workers, shares, strict=True)))
+        plans = [Plan(options, directory, prefix, list(range(first, options.clients, count))) for first in range(count)]
+        await helper.together(*(worker.ask(plan) for worker, plan in zip(workers, plans, strict=True)))
         if options.cluster is not None and load_cluster(options.cluster).service == KEY_VALUE:
             after_the_workers.push_async_callback(_remove, options.cluster, prefix, options.timeout_s)
         yield LoadGenerator(prefix, workers)

@@ -1,9 +1,7 @@
 """`python -m bft_bench.load.worker DIR`: run a load process, controlled by `processes` through JSON lines.
 
-in:   {"options", "directory" of the system, "prefix" of the keys, the numbers of its "clients", "operations_max"};
-      then [begin, end] for each period of work, in nanoseconds of CLOCK_MONOTONIC; at end of input, finish
-out:  {} once the load is ready; {"file", "kinds"} of the records after each period; and finally
-      {"acknowledged", "fast_reads", "failed", "has_used_sdk", "keys", "until_ns", "rows"}
+in:   a `Plan`; then [begin, end] for each period of work, in nanoseconds of CLOCK_MONOTONIC; at end of input, finish
+out:  {} once the load is ready; `Records` after each period; and finally `Totals`
 """
 
 import asyncio
@@ -17,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager, redirect_stderr, redirect_stdout
 from json import loads
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import uvloop
 
@@ -26,9 +24,9 @@ from bft_bench import helper, systems
 from bft_bench.load.caller import Caller, SharedState, workload_named
 from bft_bench.load.clock import PreciseClock
 from bft_bench.load.generator import Generator
-from bft_bench.load.operations import OperationLog
+from bft_bench.load.messages import Plan, Records, Totals
 from bft_bench.load.record_writer import RecordWriter
-from bft_bench.options import UNIFORM, BenchOptions
+from bft_bench.options import UNIFORM
 from bft_bench.systems import StoreSession
 from bft_bench.systems.pbft import SdkSession
 
@@ -48,6 +46,7 @@ class Worker:
         self._own = [session for session in sessions.values() if isinstance(session, SdkSession)]
         self._workload = workload_named(shared.options.workload)
         self._clock = PreciseClock()
+        self._other_reads = 0
         self._file = scratch / f"records-{os.getpid()}"
 
     async def try_workload(self) -> None:
@@ -74,13 +73,12 @@ class Worker:
         for _ in range(_FILL_STEPS_MAX):
             await self.work(time.monotonic_ns(), time.monotonic_ns() + _FILL_STEP_NS)
             is_full = await self._own[0].has_lost_history(f"{self._shared.prefix}0".encode())
-            self._shared.begun += 1
-            self._shared.acknowledged += 1
+            self._other_reads += 1
             if is_full:
                 return
         raise EnvironmentFailure("the history did not reach its limit within ten minutes; lower --full-history")
 
-    async def work(self, begin_ns: int, end_ns: int) -> dict[str, Any]:
+    async def work(self, begin_ns: int, end_ns: int) -> Records:
         """Generate load from `begin_ns` until `end_ns`, and return where its records are."""
         self._file.unlink(missing_ok=True)  # ext4 would flush a truncated file to the disk when it is closed
         with self._file.open("wb", buffering=_BUFFER_BYTES) as file:
@@ -95,20 +93,12 @@ class Worker:
                 records=records,
             )
             await generator.run(begin_ns, end_ns)
-        return {"file": str(self._file), "kinds": list(records.kinds)}
+        return Records(self._file, list(records.kinds))
 
-    def history(self) -> dict[str, Any]:
-        """Return the counts and the log of the puts and gets, for the verdict."""
+    def totals(self, log: Path) -> Totals:
         shared = self._shared
-        return {
-            "acknowledged": shared.acknowledged,
-            "fast_reads": sum(session.fast_reads for session in self._own),
-            "failed": shared.begun - shared.acknowledged,
-            "has_used_sdk": shared.has_used_sdk,
-            "keys": shared.log.keys,
-            "until_ns": shared.log.until_ns,
-            "rows": shared.log.rows,
-        }
+        fast_reads = sum(session.fast_reads for session in self._own)
+        return Totals(log, fast_reads, self._other_reads, shared.refusals, shared.falsehoods, shared.has_used_sdk)
 
     def _caller_of(self, client: int) -> Caller:
         return Caller(self._shared, client, self._sessions[client])
@@ -133,14 +123,17 @@ def _blaming(workload: str) -> Iterator[None]:
 
 async def _main() -> None:
     commands = await helper.commands()
-    plan = loads(await commands.readline())
-    options = BenchOptions.in_helper(plan["options"])
-    system = systems.find(options.system)(Path(plan["directory"]), options)
-    shared = SharedState(options, plan["prefix"], OperationLog(options.keys, plan["operations_max"]), random.Random())
+    plan = helper.typed(loads(await commands.readline()), Plan)
+    options = plan.options
+    system = systems.find(options.system)(plan.directory, options)
+    scratch = Path(sys.argv[1])
+    log = scratch / f"operations-{os.getpid()}"
     async with AsyncExitStack() as stack:
-        sessions = {client: await stack.enter_async_context(system.session(client)) for client in plan["clients"]}
+        file = stack.enter_context(log.open("wb", buffering=_BUFFER_BYTES))
+        shared = SharedState(options, plan.prefix, file, random.Random())
+        sessions = {client: await stack.enter_async_context(system.session(client)) for client in plan.clients}
         stack.enter_context(_blaming(options.workload))
-        load = Worker(shared, sessions, Path(sys.argv[1]))
+        load = Worker(shared, sessions, scratch)
         if 0 in sessions and (options.workload != UNIFORM or options.cluster is not None):
             await load.try_workload()
         if 0 in sessions and options.reads:
@@ -151,11 +144,11 @@ async def _main() -> None:
         helper.send({})
         while line := await commands.readline():
             helper.send(await load.work(*loads(line)))
-    helper.send(load.history())
+    helper.send(load.totals(log))
 
 
 if __name__ == "__main__":
-    gc.set_threshold(50_000, 20, 50)  # the log of operations only grows: scanning would take a quarter of the time
+    gc.set_threshold(50_000, 20, 50)  # thousands of calls are in flight, and each collection would scan them
     try:
         # A workload that prints would garble the answers, or fill a pipe that is only read at the end.
         with Path(os.devnull).open("w") as nowhere, redirect_stdout(nowhere), redirect_stderr(nowhere):

@@ -1,4 +1,4 @@
-"""The plots of runs and sweeps.  This is the only module that imports matplotlib."""
+"""The plots of runs and sweeps."""
 
 import math
 import textwrap
@@ -12,9 +12,11 @@ from matplotlib.figure import Figure, SubFigure
 from matplotlib.ticker import FuncFormatter, NullLocator
 
 from bft_bench import show
+from bft_bench.documents import Figures, Percentile, Row, Run
+from bft_bench.figures import table
 from bft_bench.figures.speed import percentiles
 from bft_bench.load.calls import Calls, Numbers
-from bft_bench.reports.summary import Row, series_of
+from bft_bench.reports.summary import highest, series_of
 from bft_bench.run import Result
 from bft_bench.sweep import label_of
 
@@ -28,6 +30,7 @@ _MARKERS: Final = "os^Dv"
 _DASHES: Final = ("-", "--", "-.", ":")
 _GREY: Final = "#94a3b8"
 _INK: Final = "#334155"
+_LATENCY_LINES: Final[tuple[tuple[Percentile, str, str], ...]] = (("p50", _GREEN, "-"), ("p99", _INK, ":"))
 _WIDTH_INCHES: Final = 9
 _LINE_INCHES: Final = 0.19
 _LINE_CHARACTERS: Final = 135
@@ -49,16 +52,15 @@ _GROWTH_PANELS: Final = (  # title, unit, and the label of each figure
 # --- one run
 
 
-def timeline(document: Mapping[str, Any], calls: Calls) -> Figure:
+def timeline(document: Run, figures: Figures, calls: Calls) -> Figure:
     """Plot a run's throughput and latency over time, with its faults, view changes and failed calls."""
-    figures = document["figures"]
-    seconds = figures["seconds"]
-    figure, panel = _with_caption(5.2, show.caption(document))
-    panel.suptitle(show.headline(document), color=_INK, fontsize=10)
+    seconds = figures.seconds
+    figure, panel = _with_caption(5.2, show.caption(document, figures))
+    panel.suptitle(show.headline(document, figures), color=_INK, fontsize=10)
     top, bottom = panel.subplots(2, 1, sharex=True)
-    borders = [at_s for fault in figures["faults"] for at_s in (fault["begin_s"], fault["end_s"]) if at_s]
+    borders = [at_s for fault in figures.faults for at_s in (fault.begin_s, fault.end_s) if at_s]
     edges = bin_edges(calls, seconds, borders)
-    _draw_rates(top, calls, edges, document["options"]["rate"])
+    _draw_rates(top, calls, edges, document.options.rate)
     _draw_latencies(bottom, calls.in_flight_between(0.0, seconds), edges)
     for axes in (top, bottom):
         _shade(axes, figures, is_labelled=axes is top)
@@ -129,7 +131,7 @@ def _draw_latencies(axes: Axes, calls: Calls, edges: Numbers) -> None:
             dots = _thinned(np.flatnonzero(is_chosen), elapsed_ms)
             axes.scatter(due_s[dots], elapsed_ms[dots], rasterized=True, **look)  # type: ignore[arg-type]
     bins = [percentiles(part) for part in np.split(calls.latency_ms, np.searchsorted(due_s, edges[1:-1]))]
-    for name, colour, dashes in (("p50", _GREEN, "-"), ("p99", _INK, ":")):
+    for name, colour, dashes in _LATENCY_LINES:
         values = [each.get(name, math.nan) for each in bins]
         axes.stairs(values, edges, color=colour, linestyle=dashes, linewidth=1.4, baseline=None, label=name)
     _latency_axis(axes, "latency, ms")
@@ -141,17 +143,17 @@ def _thinned(indices: Any, elapsed_ms: Numbers) -> Any:
     return np.union1d(indices[:: 1 + len(indices) // _DOTS_MAX], slowest)
 
 
-def _shade(axes: Axes, figures: Mapping[str, Any], *, is_labelled: bool) -> None:
+def _shade(axes: Axes, figures: Figures, *, is_labelled: bool) -> None:
     """Shade the time in which each fault acted, and draw a line for each view change."""
-    seconds = figures["seconds"]
-    for fault in figures["faults"]:
-        if fault["acted"] is not False:
+    seconds = figures.seconds
+    for fault in figures.faults:
+        if fault.acted is not False:
             begin_s, end_s = show.active_period(fault, seconds)
             label = "a fault acts" if is_labelled else None
             axes.axvspan(begin_s, max(end_s, begin_s + seconds / 200), color=_ORANGE, alpha=0.18, lw=0, label=label)
-    for change in figures["view_changes"]:
+    for change in figures.view_changes:
         label = "a new view" if is_labelled else None
-        axes.axvline(change["end_s"], color=_RED, linewidth=1.0, linestyle="--", label=label)
+        axes.axvline(change.end_s, color=_RED, linewidth=1.0, linestyle="--", label=label)
 
 
 # --- sweeps
@@ -161,18 +163,18 @@ def curve(rows: Sequence[Row]) -> Figure:
     """Plot latency against throughput, with a line for each series of points."""
     along = _main_variable(rows)
     figure, panel = _with_caption(4.0, _sweep_caption(rows))
-    for axes, name in zip(panel.subplots(1, 2, sharey=True), ("p50", "p99"), strict=True):
+    for axes, latency in zip(panel.subplots(1, 2, sharey=True), (table.P50, table.P99), strict=True):
         for (label, series), look in zip(_lines(rows, along).items(), _looks(), strict=False):
-            rates, rate_bars = _medians(series, "operations_per_s")
-            is_by_time = name == "p99" and series[0]["figures"]["p99_by_time_ms"]
-            latencies, bars = _medians(series, "p99_by_time_ms" if is_by_time else f"{name}_ms")
+            rates, rate_bars = _medians(series, table.THROUGHPUT)
+            is_by_time = latency is table.P99 and table.P99_BY_TIME.at(series[0])
+            latencies, bars = _medians(series, table.P99_BY_TIME if is_by_time else latency)
             axes.errorbar(rates, latencies, xerr=rate_bars, yerr=bars, elinewidth=0.7, label=label, **look)
             if along not in ("rate", ""):
                 for row, place in zip(series, zip(rates, latencies, strict=True), strict=True):
-                    axes.annotate(row["values"][along], place, xytext=(4, 4), textcoords="offset points", fontsize=8)
+                    axes.annotate(row.values[along], place, xytext=(4, 4), textcoords="offset points", fontsize=8)
         axes.set_xlim(left=0)
         axes.set_xlabel("successful calls/s")
-        _latency_axis(axes, f"{name} latency, ms")
+        _latency_axis(axes, latency.title.replace(" ", " latency, "))
         _style(axes)
     _legend(panel)
     return figure
@@ -185,16 +187,16 @@ def throughput(rows: Sequence[Row]) -> Figure:
     axes = panel.subplots()
     _style(axes)
     if not along:
-        rates, bars = _medians(rows, "operations_per_s")
+        rates, bars = _medians(rows, table.THROUGHPUT)
         axes.barh(range(len(rows)), rates, xerr=bars, color=_BLUE, height=0.6)
-        axes.set_yticks(range(len(rows)), [textwrap.fill(label_of(row["values"]), 50) for row in rows], fontsize=8)
+        axes.set_yticks(range(len(rows)), [textwrap.fill(label_of(row.values), 50) for row in rows], fontsize=8)
         axes.invert_yaxis()
         axes.set_xlabel("successful calls/s")
         return figure
     for (label, series), look in zip(_lines(rows, along).items(), _looks(), strict=False):
-        rates, bars = _medians(series, "operations_per_s")
-        axes.errorbar([float(row["values"][along]) for row in series], rates, yerr=bars, label=label, **look)
-    ticks = sorted({float(row["values"][along]) for row in rows})
+        rates, bars = _medians(series, table.THROUGHPUT)
+        axes.errorbar([float(row.values[along]) for row in series], rates, yerr=bars, label=label, **look)
+    ticks = sorted({float(row.values[along]) for row in rows})
     if along == "rate":
         axes.set_xlim(left=0)
         axes.set_xlabel("offered calls/s")
@@ -215,7 +217,7 @@ def distribution(rows: Sequence[Row], load: Callable[[str], Result]) -> Figure:
     along = _main_variable(rows)
     groups = list(_lines(rows, along).items()) if along else [("", list(rows))]
     caption = ["Each line covers the calls of all runs. It ends with a cross where only failed calls remain."]
-    if any(row["figures"]["p99_by_time_ms"] for row in rows):
+    if any(map(table.P99_BY_TIME.at, rows)):
         caption.append("A closed loop makes few calls during a stall, so stalls show only at the far right.")
     if len(groups) > _PANELS_MAX:
         caption.append(f"Only the first {_PANELS_MAX} of {len(groups)} series are shown.")
@@ -225,8 +227,8 @@ def distribution(rows: Sequence[Row], load: Callable[[str], Result]) -> Figure:
     grid = list(panel.subplots(height, min(2, len(groups)), sharey=True, squeeze=False).flat)
     for axes, (title, series) in zip(grid, groups, strict=False):
         for row, look in zip(series, _looks(), strict=False):
-            label = f"{along} {row['values'][along]}" if along else label_of(row["values"]) or "all runs"
-            _draw_distribution(axes, [load(name) for name in row["runs"]], look | {"marker": "", "label": label})
+            label = f"{along} {row.values[along]}" if along else label_of(row.values) or "all runs"
+            _draw_distribution(axes, [load(name) for name in row.runs], look | {"marker": "", "label": label})
         axes.set_title(textwrap.fill(title, 55), loc="left", color=_INK, fontsize=9)
         _latency_axis(axes, "latency, ms")
         _style(axes)
@@ -241,7 +243,7 @@ def distribution(rows: Sequence[Row], load: Callable[[str], Result]) -> Figure:
 
 
 def _draw_distribution(axes: Axes, runs: Sequence[Result], look: Mapping[str, Any]) -> None:
-    measured = [calls.in_flight_between(0.0, document["figures"]["seconds"]) for document, calls, _ in runs]
+    measured = [calls.in_flight_between(0.0, run.figures.seconds) for run, calls, _ in runs if run.figures]
     total = sum(map(len, measured))
     latencies = np.sort(np.concatenate([calls.elapsed_ms[calls.is_ok] for calls in measured]))
     # The x axis is "one call in how many is at least this slow".
@@ -252,9 +254,8 @@ def _draw_distribution(axes: Axes, runs: Sequence[Result], look: Mapping[str, An
         axes.plot(total / (total - ranks[-1:]), latencies[-1:], color=look["color"], marker="x")
 
 
-def growth(document: Mapping[str, Any]) -> Figure:
-    """Plot the CPU time and bytes of a put and of a view change against the number of replicas, from growth.json."""
-    figures = document["figures"]
+def growth(figures: Sequence[Mapping[str, float]]) -> Figure:
+    """Plot the CPU time and bytes of a put and of a view change against the number of replicas."""
     sizes = [found["replicas"] for found in figures]
     figure = Figure(figsize=(10, 6.4), dpi=110, layout="constrained")
     for axes, (title, unit, lines) in zip(figure.subplots(2, 2, sharex=True).flat, _GROWTH_PANELS, strict=True):
@@ -273,40 +274,39 @@ def growth(document: Mapping[str, Any]) -> Figure:
 
 def _main_variable(rows: Sequence[Row]) -> str:
     """Return the option along which lines are drawn: the load, otherwise the first number, otherwise none."""
-    names = ["rate", "concurrency", *rows[0]["values"]]
+    names = ["rate", "concurrency", *rows[0].values]
     for name in names:
-        if all(row["values"].get(name, "").replace(".", "", 1).isdecimal() for row in rows):
+        if all(row.values.get(name, "").replace(".", "", 1).isdecimal() for row in rows):
             return str(name)
     return ""
 
 
 def _lines(rows: Sequence[Row], along: str) -> dict[str, list[Row]]:
     if along:
-        rows = sorted(rows, key=lambda row: float(row["values"][along]))
+        rows = sorted(rows, key=lambda row: float(row.values[along]))
     return series_of(rows, along)
 
 
-def _medians(rows: Sequence[Row], name: str) -> tuple[Numbers, Numbers]:
+def _medians(rows: Sequence[Row], figure: table.Figure) -> tuple[Numbers, Numbers]:
     """Return the medians of a figure, and the lengths of their bars below and above."""
-    lowest, median, highest = np.array(
-        [[row["figures"][name][part] for row in rows] for part in ("min", "median", "max")]
-    )
-    return median, np.array([median - lowest, highest - median])
+    spreads = [spread for spread in map(figure.at, rows) if spread]
+    bars = [[each.median - each.min for each in spreads], [each.max - each.median for each in spreads]]
+    return np.array([each.median for each in spreads]), np.array(bars)
 
 
 def _sweep_caption(rows: Sequence[Row]) -> list[str]:
-    is_closed = any(row["figures"]["p99_by_time_ms"] for row in rows)
-    runs = max(len(row["runs"]) for row in rows)
+    is_closed = any(map(table.P99_BY_TIME.at, rows))
+    runs = max(len(row.runs) for row in rows)
     sentences = [
         "Closed loop; p99 weighs each call by its duration."
         if is_closed
         else "Open loop; latency counts from when a call was due.",
         f"Medians of {runs} runs; bars span all runs." if runs > 1 else "One run for each point.",
-        f"Verdict: {' or '.join(sorted({row['verdict'] for row in rows}))}.",
+        f"Verdict: {' or '.join(sorted({str(row.verdict) for row in rows}))}.",
     ]
-    if failing := [label_of(row["values"]) or "this load" for row in rows if row["figures"]["failed_percent"]["max"]]:
+    if failing := [label_of(row.values) or "this load" for row in rows if highest(table.FAILED, row)]:
         sentences.append(f"Calls failed, so latencies are lower bounds, at: {'; '.join(failing)}.")
-    if noted := sum(bool(row["notes"]) for row in rows):
+    if noted := sum(bool(row.notes) for row in rows):
         sentences.append(f"The table has notes on {noted} of {len(rows)} points.")
     return [" ".join(sentences)]
 

@@ -1,22 +1,20 @@
 """Produce the text and the plots of a run or a sweep from its saved files alone."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import NamedTuple
 
 from bft.errors import EnvironmentFailure, ExitCode
 from bft_bench import results, show, sweep
+from bft_bench.documents import RUN_SCHEMA, SWEEP_SCHEMA, Run, SweepReport
+from bft_bench.figures.table import P99
 from bft_bench.reports import plots, summary
-from bft_bench.run import SCHEMA
-from bft_bench.verdict import Verdict
-
-_P99_MS: Final = 100.0
 
 
 class BenchReport(NamedTuple):
     """What a command prints, with or without --json, and how it exits."""
 
-    document: dict[str, Any]
+    document: Run | SweepReport
     text: str
     exit_code: ExitCode
 
@@ -31,39 +29,40 @@ def report(directory: Path, *, p99_ms: float | None, suffix: str = "png") -> Ben
             "`bft bench run` has written"
         )
     document, calls, _ = results.load(directory)
-    if document["figures"] and document["figures"]["latency_ms"]:
-        plots.timeline(document, calls).savefig(directory / f"run.{suffix}")
+    if document.figures and document.figures.latency_ms:
+        plots.timeline(document, document.figures, calls).savefig(directory / f"run.{suffix}")
     return BenchReport(document, show.summary(document) + "\n", _exit_code([document]))
 
 
 def _of_sweep(directory: Path, p99_ms: float | None, suffix: str) -> BenchReport:
-    saved = results.read_json(directory / sweep.SWEEP_FILE, sweep.SCHEMA)
-    p99_ms = p99_ms or saved.get("p99_ms", _P99_MS)
+    document = results.read_json(directory / sweep.SWEEP_FILE, SweepReport, SWEEP_SCHEMA)
+    rows = document.points
     documents = [
-        [results.read_json(directory / name / results.RESULT_FILE, SCHEMA) for name in point["runs"]]
-        for point in saved["points"]
+        [results.read_json(directory / name / results.RESULT_FILE, Run, RUN_SCHEMA) for name in row.runs]
+        for row in rows
     ]
-    rows = summary.summarised(saved["points"], documents)
-    document = saved | {"points": rows, "p99_ms": p99_ms, "capacities": summary.capacities(rows, p99_ms)}
+    summary.summarise(rows, documents)
+    document.p99_ms = p99_ms or document.p99_ms
+    document.capacities = summary.capacities(rows, document.p99_ms)
     text = summary.markdown(document)
     results.write_json(directory / sweep.SWEEP_FILE, document)
     (directory / "sweep.md").write_text(text)
-    if measured := [row for row in rows if row["figures"].get("p99_ms")]:
+    if measured := [row for row in rows if P99.at(row)]:
         plots.curve(measured).savefig(directory / f"curve.{suffix}")
         plots.throughput(measured).savefig(directory / f"throughput.{suffix}")
         drawn = plots.distribution(measured, lambda name: results.load(directory / name))
         drawn.savefig(directory / f"distribution.{suffix}")
     exit_code = _exit_code(run for own in documents for run in own)
-    if exit_code is ExitCode.OK and any(row["errors"] for row in rows):
+    if exit_code is ExitCode.OK and any(row.errors for row in rows):
         exit_code = ExitCode.FAILED
     return BenchReport(document, text, exit_code)
 
 
-def _exit_code(documents: Iterable[Mapping[str, Any]]) -> ExitCode:
+def _exit_code(documents: Iterable[Run]) -> ExitCode:
     code = ExitCode.OK
     for document in documents:
-        if document["verdict"] == Verdict.VIOLATED:
+        if document.figures is None:
             return ExitCode.VERIFICATION
-        if any(fault["acted"] is False for fault in document["figures"]["faults"]):
+        if any(fault.acted is False for fault in document.figures.faults):
             code = ExitCode.FAILED
     return code

@@ -1,15 +1,19 @@
 """`bft bench suite --attacks`: screen attacks in the simulator, and confirm the worst on real processes."""
 
+import math
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
+
+from msgspec import Struct
 
 from bft.sim.search.screening import CALLERS, SCREENED_S, Screened, screen
 from bft.sim.search.strategy_search import ATTACK_S, search
-from bft_bench import machine, results, sweep
+from bft_bench import machine
+from bft_bench.documents import Machine, Row, SweepReport
 from bft_bench.emulation.network import Profile
 from bft_bench.faults import NONE, Fault
+from bft_bench.figures.table import LEFT
 from bft_bench.helper import Step
 from bft_bench.options import BenchOptions
 from bft_bench.reports import summary
@@ -51,28 +55,43 @@ def points_of(network: str, screened: Sequence[Screened]) -> list[Point]:
     return points
 
 
-async def confirm(screened: Mapping[str, Sequence[Screened]], directory: Path, step: Step) -> dict[str, Any]:
-    """Return the contents of attacks.json.  Raises VerificationFailed if a run violates safety, BftError or OSError."""
+class Found(Struct):
+    """The attacks on one network, each list worst first."""
+
+    confirmed: list[Row]
+    screened: list[Screened]
+
+
+class Attacks(Struct, kw_only=True):
+    """The contents of attacks.json."""
+
+    schema: str = "bft-bench-attacks/1"
+    machine: Machine
+    networks: dict[str, Found]
+
+
+async def confirm(screened: Mapping[str, Sequence[Screened]], directory: Path, step: Step) -> Attacks:
+    """Run the worst attacks.  Raises VerificationFailed if a run violates safety, BftError or OSError."""
     networks = {}
     for network, attacks in screened.items():
         step(f"confirming the worst attacks on a {network.upper()}")
-        documents = await Sweep(points_of(network, attacks), 1, directory / network).measure(step)
+        sweep = Sweep(points_of(network, attacks), 1, directory / network)
+        documents = await sweep.measure(step)
         for [document] in documents:
-            require_no_violation("pbft", document["checks"])
-        saved = results.read_json(directory / network / sweep.SWEEP_FILE, sweep.SCHEMA)
-        rows = summary.summarised(saved["points"], documents)
-        rows.sort(key=lambda row: row["figures"].get("left_percent", {"median": float("inf")})["median"])
-        networks[network] = {"confirmed": rows, "screened": [asdict(each) for each in attacks]}
-    return {"schema": "bft-bench-attacks/1", "machine": machine.describe(), "networks": networks}
+            require_no_violation("pbft", document.checks)
+        summary.summarise(sweep.rows, documents)
+        rows = sorted(sweep.rows, key=lambda row: summary.highest(LEFT, row) if LEFT.at(row) else math.inf)
+        networks[network] = Found(rows, list(attacks))
+    return Attacks(machine=machine.describe(), networks=networks)
 
 
-def markdown(document: Mapping[str, Any]) -> str:
+def markdown(document: Attacks) -> str:
     """Format two tables for each network, worst first."""
     titles = ["behaviour", "kind", "replicas", "% left", "p99 ms", "lies", "convicted, s", "replaced, s"]
     parts = []
-    for network, found in document["networks"].items():
-        real = summary.markdown({"points": found["confirmed"], "repeat": 1, "capacities": []})
-        simulated = markdown_table(titles, [_row(each) for each in found["screened"]], texts=2)
+    for network, found in document.networks.items():
+        real = summary.markdown(SweepReport(repeat=1, points=found.confirmed))
+        simulated = markdown_table(titles, [_row(each) for each in found.screened], texts=2)
         parts.append(f"**{network.upper()}, real processes, {CALLERS} callers for {_DURATION_S:g} s**\n\n{real}")
         parts.append(
             f"**{network.upper()}, simulated: behaviours for {SCREENED_S} s, kinds for {ATTACK_S} s**\n\n{simulated}\n"
@@ -80,11 +99,11 @@ def markdown(document: Mapping[str, Any]) -> str:
     return "\n".join(parts)
 
 
-def _row(attack: Mapping[str, Any]) -> list[str]:
-    times = ["-" if attack[name] is None else f"{attack[name]:.2f}" for name in ("convicted_s", "replaced_s")]
+def _row(attack: Screened) -> list[str]:
+    times = ["-" if time_s is None else f"{time_s:.2f}" for time_s in (attack.convicted_s, attack.replaced_s)]
     figures = [
-        rate(100 * attack["share"]),
-        rate(attack["p99_ms"]),
-        f"{attack['lies']:,}" if attack["lies"] else "never acted",
+        rate(100 * attack.share),
+        rate(attack.p99_ms),
+        f"{attack.lies:,}" if attack.lies else "never acted",
     ]
-    return [" ".join(attack["faults"]), attack["kind"], str(attack["replicas"]), *figures, *times]
+    return [" ".join(attack.faults), attack.kind, str(attack.replicas), *figures, *times]

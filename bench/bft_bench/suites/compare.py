@@ -5,11 +5,15 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
+
+from msgspec import Struct
 
 from bft.errors import ConfigurationError
 from bft.ops.machines import launcher
 from bft_bench import helper, machine
+from bft_bench.documents import Check, Machine, RecordedOptions
+from bft_bench.figures import table
 from bft_bench.figures.costs import BUSY_CORES
 from bft_bench.helper import Helper, Step, together
 from bft_bench.janitor import workplace
@@ -21,23 +25,32 @@ _TURN_S: Final = 0.4  # shorter than a disturbance on the machine, but longer th
 _TURNS_MIN: Final = 4  # per build and round
 _USABLE_MIN: Final = 0.75  # a round is discarded unless at least this fraction of its pairs have results
 
-Turn: TypeAlias = Mapping[str, float]  # the figures of one turn
+Turn: TypeAlias = Mapping[str, float | None]  # the figures of one turn
 Pairs: TypeAlias = Sequence[tuple[Turn, Turn]]  # adjacent turns of A and B
 
 # The two deciding metrics share one confidence level.  In a closed loop, latency merely follows from throughput.
-_DECIDING: Final = {
-    "throughput": "operations_per_s",
-    "CPU time per operation": "replicas_cpu_us_per_operation",
-}
+_DECIDING: Final = {"throughput": table.THROUGHPUT.name, "CPU time per operation": table.SERVERS_CPU.name}
 _SECONDARY: Final = {
-    "CPU time of the busiest server": "busiest_cpu_us_per_operation",
-    "CPU time of the busiest thread": "thread_cpu_us_per_operation",
-    "CPU time of the clients": "load_cpu_us_per_operation",
-    "p50": "p50_ms",
-    "p99": "p99_ms",
+    "CPU time of the busiest server": table.SERVER_CPU.name,
+    "CPU time of the busiest thread": table.THREAD_CPU.name,
+    "CPU time of the clients": table.CLIENTS_CPU.name,
+    "p50": table.P50.name,
+    "p99": table.P99.name,
     "memory after start": "start_mb",
-    "memory under load": "replica_mb",
+    "memory under load": table.MEMORY.name,
 }
+
+
+class Comparison(Struct, kw_only=True):
+    """The contents of compare.json."""
+
+    schema: str = "bft-bench-compare/5"
+    conclusion: str
+    ratios: dict[str, Ratio]  # by metric
+    alarms: list[str]
+    options: list[RecordedOptions]
+    machines: list[Machine]
+    turns: list[Pairs]
 
 
 def python_of(build: Path) -> Path:
@@ -54,15 +67,15 @@ def python_of(build: Path) -> Path:
 
 async def compare(
     builds: tuple[Path, Path], options: tuple[BenchOptions, BenchOptions], rounds: int, step: Step
-) -> dict[str, Any]:
-    """Compare two builds, each with its own options, and return the contents of compare.json.
+) -> Comparison:
+    """Compare two builds, each with its own options.
 
     This benchmark's code provides the load, slow links and slow disk for both sides, so the builds themselves do not
     need to support those options.  Raises BftError if the comparison fails or a build is not safe.
     """
     pythons = [python_of(build) for build in builds]
     found: list[Pairs] = []
-    ready: list[dict[str, Any]] = []
+    ready = []
     for number in range(1, rounds + 1):
         step(f"round {number} of {rounds}")
         async with AsyncExitStack() as stack:
@@ -73,7 +86,7 @@ async def compare(
                 )
                 for build, python, place in zip(builds, pythons, places, strict=True)
             ]
-            ready = await together(*(side.ask(own.for_helper()) for side, own in zip(sides, options, strict=True)))
+            ready = await together(*(side.ask(own) for side, own in zip(sides, options, strict=True)))
             start_a, start_b = map(_after_start, places)
             if warmup_s := options[0].warmup_s:
                 await together(*(side.ask(warmup_s) for side in sides))
@@ -85,18 +98,14 @@ async def compare(
     alarms = alarms_of(found, ratios)
     if len({python.resolve() for python in pythons}) > 1:
         alarms.append("the builds use different Python interpreters, which may account for any difference")
-    return {
-        "schema": "bft-bench-compare/5",
-        "conclusion": conclusion(ratios),
-        "ratios": {
-            metric: {"b_to_a": result.estimate, "low": result.low, "high": result.high, "noise": result.noise}
-            for metric, result in ratios.items()
-        },
-        "alarms": alarms,
-        "options": [own.document() for own in options],
-        "machines": [side["machine"] for side in ready],
-        "turns": found,
-    }
+    return Comparison(
+        conclusion=conclusion(ratios),
+        ratios=ratios,
+        alarms=alarms,
+        options=[own.recorded() for own in options],
+        machines=helper.typed(ready, list[Machine]),
+        turns=found,
+    )
 
 
 def _after_start(scratch: Path) -> Turn:
@@ -115,14 +124,14 @@ async def _measure_pairs(sides: Sequence[Helper], duration_s: float) -> Pairs:
         answers = {side: await sides[side].ask(_TURN_S) for side in order}
         pairs.append((answers[0], answers[1]))
     for name, side in zip("AB", sides, strict=True):
-        require_no_violation(f"build {name}", (await side.finish())["checks"])
+        require_no_violation(f"build {name}", helper.typed(await side.finish(), list[Check]))
     return usable(pairs)
 
 
 def usable(pairs: Pairs) -> Pairs:
     """Return the pairs that have all figures for both builds, or nothing if too few remain to represent the round."""
     names = (_DECIDING | _SECONDARY).values()
-    found = [pair for pair in pairs if all(turn[name] > 0 for turn in pair for name in names if name in turn)]
+    found = [pair for pair in pairs if all(turn[name] for turn in pair for name in names if name in turn)]
     return found if len(found) >= _USABLE_MIN * len(pairs) else []
 
 
@@ -134,7 +143,7 @@ def ratios_of(rounds: Sequence[Pairs]) -> dict[str, Ratio]:
     try:
         return {
             metric: ratio(
-                [[(a[name], b[name]) for a, b in pairs] for pairs in rounds],
+                [[(a[name] or 0.0, b[name] or 0.0) for a, b in pairs] for pairs in rounds],
                 confidence=1 - (1 - CONFIDENCE) / (len(_DECIDING) if metric in _DECIDING else 1),
             )
             for metric, name in (_DECIDING | _SECONDARY).items()
@@ -156,7 +165,7 @@ def conclusion(ratios: Mapping[str, Ratio]) -> str:
 
 def alarms_of(rounds: Sequence[Pairs], ratios: Mapping[str, Ratio]) -> list[str]:
     """Return warnings about anything that makes the results unreliable."""
-    others = [statistics.fmean(turn["others_cores"] for pair in pairs for turn in pair) for pairs in rounds]
+    others = [statistics.fmean(turn[table.NOISE.name] or 0.0 for pair in pairs for turn in pair) for pairs in rounds]
     found = []
     if busy := sum(cores > BUSY_CORES for cores in others):
         found.append(f"other processes used more than {BUSY_CORES:g} cores during {busy} of {len(others)} rounds")

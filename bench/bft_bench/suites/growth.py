@@ -11,10 +11,15 @@ import statistics
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from msgspec import Struct
+
+from bft.common.config.status import ReportedStatus
 from bft.errors import EnvironmentFailure, VerificationFailed
 from bft_bench import machine
+from bft_bench.documents import Machine
+from bft_bench.figures.table import THREAD_CPU
 from bft_bench.figures.usage import ResourceUse
 from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
@@ -23,6 +28,7 @@ from bft_bench.show import rate
 from bft_bench.sweep import Point, Sweep
 from bft_bench.systems.base import POLL_S, WAIT_MAX_S
 from bft_bench.systems.pbft import PbftSystem, SdkSession
+from bft_bench.systems.statuses import Status
 from bft_bench.turns import compared
 from bft_bench.verdict import require_no_violation
 
@@ -45,8 +51,16 @@ ROWS: Final = {
 }
 
 
-async def measure(sizes: Sequence[int], directory: Path, step: Step) -> dict[str, Any]:
-    """Measure a cluster of each size, and return the contents of growth.json.  Raises BftError or OSError."""
+class Growth(Struct, kw_only=True):
+    """The contents of growth.json."""
+
+    schema: str = "bft-bench-growth/1"
+    machine: Machine
+    figures: list[dict[str, float]]  # for each size: "replicas", and the names of `ROWS`
+
+
+async def measure(sizes: Sequence[int], directory: Path, step: Step) -> Growth:
+    """Measure a cluster of each size.  Raises BftError or OSError."""
     figures = []
     for n in sizes:
         replicas_a_core = math.ceil(n / len(os.sched_getaffinity(0)))
@@ -58,15 +72,15 @@ async def measure(sizes: Sequence[int], directory: Path, step: Step) -> dict[str
         step(f"{n} replicas, with timeouts of {timeout_ms / 1000:g} s: puts at concurrency {CONCURRENCY}")
         sweep = Sweep([Point({"replicas": str(n)}, options)], _TURNS, directory / f"replicas-{n}")
         [turns] = await sweep.measure_in_turns()
-        require_no_violation(options.system, turns[0]["checks"])
-        loaded_us = statistics.median(compared(turn["figures"])["thread_cpu_us_per_operation"] for turn in turns)
+        require_no_violation(options.system, turns[0].checks)
+        loaded_us = statistics.median(compared(turn.figures)[THREAD_CPU.name] or 0.0 for turn in turns if turn.figures)
         with workplace() as scratch:
             system = PbftSystem(scratch / "system", options)
             system.directory.mkdir()
             async with system.running():
                 change = await _view_change(system, timeout_ms / 1000, step)
         figures.append({"replicas": n, "loaded_thread_us": loaded_us, **change})
-    return {"schema": "bft-bench-growth/1", "machine": machine.describe(), "figures": figures}
+    return Growth(machine=machine.describe(), figures=figures)
 
 
 def rows(figures: Sequence[Mapping[str, float]]) -> Iterator[tuple[str, ...]]:
@@ -94,7 +108,7 @@ async def _fill_log(system: PbftSystem, session: SdkSession) -> dict[str, float]
         puts += 1
     used = ResourceUse.now(system, ()).since(before)
     statuses = await system.statuses()
-    primary = _latest(statuses)["primary"]
+    primary = _latest(statuses).primary
     return {
         "lone_thread_us": used.busiest_thread_s * 1e6 / puts,
         "lone_primary_kb": (_sent_bytes(statuses)[primary] - sent[primary]) / 1000 / puts,
@@ -106,7 +120,7 @@ async def _kill_primary(system: PbftSystem, session: SdkSession, timeout_s: floa
     statuses = await system.statuses()
     old = _latest(statuses)
     before = ResourceUse.now(system, ())  # the view change begins without waiting for a request
-    await system.kill(old["primary"])
+    await system.kill(old.primary)
     keys = [b"growth/%d" % number for number in range(CONCURRENCY)]
     await together(*(session.put(key, key) for key in keys))
     pause_s = time.monotonic() - before.seconds
@@ -120,29 +134,29 @@ async def _kill_primary(system: PbftSystem, session: SdkSession, timeout_s: floa
     new = _latest(settled)
     return {
         "change_thread_ms": used.busiest_thread_s * 1000,
-        "change_primary_kb": (_sent_bytes(settled)[new["primary"]] - _sent_bytes(statuses)[new["primary"]]) / 1000,
-        "views": new["view"] - old["view"],
+        "change_primary_kb": (_sent_bytes(settled)[new.primary] - _sent_bytes(statuses)[new.primary]) / 1000,
+        "views": new.view - old.view,
         "pause_timeouts": pause_s / timeout_s,
     }
 
 
-async def _until_all_follow(system: PbftSystem) -> list[dict[str, Any] | None]:
+async def _until_all_follow(system: PbftSystem) -> list[Status]:
     """Wait until all running replicas have executed up to the same point in the same view, and return the statuses."""
     async with asyncio.timeout(WAIT_MAX_S):
         while True:
             statuses = await system.statuses()
-            positions = [(each["view"], each["active"], each["last_executed"]) for each in statuses if each is not None]
+            positions = [(each.view, each.active, each.last_executed) for each in statuses if each is not None]
             if len(positions) == len(statuses) - 1 and len(set(positions)) == 1:
                 return statuses
             await asyncio.sleep(POLL_S)
 
 
-def _latest(statuses: Sequence[Mapping[str, Any] | None]) -> Mapping[str, Any]:
+def _latest(statuses: Sequence[Status]) -> ReportedStatus:
     answers = [status for status in statuses if status is not None]
     if not answers:
         raise EnvironmentFailure("no replica is responding; try again on a quieter machine or with fewer --replicas")
-    return max(answers, key=lambda status: status["view"])
+    return max(answers, key=lambda status: status.view)
 
 
-def _sent_bytes(statuses: Sequence[Mapping[str, Any] | None]) -> list[float]:
-    return [math.nan if status is None else status["traffic"]["peer"]["sent"] for status in statuses]
+def _sent_bytes(statuses: Sequence[Status]) -> list[float]:
+    return [math.nan if status is None else status.traffic["peer"]["sent"] for status in statuses]

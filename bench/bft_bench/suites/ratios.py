@@ -11,9 +11,10 @@ import math
 import random
 import statistics
 from collections.abc import Sequence
-from dataclasses import dataclass
 from statistics import NormalDist
 from typing import Final, TypeAlias
+
+from msgspec import Struct
 
 ROUNDS_MIN: Final = 6
 CONFIDENCE: Final = 0.95
@@ -24,8 +25,7 @@ _SEED: Final = 7  # equal figures give an equal answer
 _NOISY: Final = 0.08  # standard deviation of the rounds: a difference of a tenth can hardly be seen
 
 
-@dataclass(frozen=True, slots=True)
-class Ratio:
+class Ratio(Struct, frozen=True, rename={"estimate": "b_to_a"}):
     """The ratio of B to A, with a confidence interval."""
 
     estimate: float

@@ -6,12 +6,15 @@ import random
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from bft.errors import ConfigurationError, VerificationFailed
 from bft_bench import machine
+from bft_bench.documents import Machine
 from bft_bench.figures.usage import ResourceUse
 from bft_bench.helper import Step, output_of, spawn, together
 from bft_bench.janitor import workplace
@@ -20,7 +23,7 @@ from bft_bench.systems import find
 from bft_bench.systems.base import BUNDLE, BulkSession, ManagedSystem
 
 SYSTEMS: Final = (PBFT, ETCD)
-WRITERS: Final = 8  # each with one bundle in flight
+_WRITERS: Final = 8  # each with one bundle in flight
 _CHECKED_EVERY: Final = 997  # one key in this many is read back at the end
 _KEY_BYTES: Final = 600  # what each key counts towards the store's limit, in addition to its value
 _SAMPLE_S: Final = 0.05
@@ -56,13 +59,22 @@ class ScaleOptions:
     duration_s: float
 
 
-async def measure(systems: Sequence[str], options: ScaleOptions, step: Step) -> dict[str, Any]:
-    """Measure each system in sequence, and return the contents of scale.json.  Raises BftError or OSError."""
+class Scale(Struct, kw_only=True):
+    """The contents of scale.json."""
+
+    schema: str = "bft-bench-scale/1"
+    options: ScaleOptions
+    machine: Machine
+    figures: dict[str, dict[str, float]]  # by system, then by the names of `ROWS`
+
+
+async def measure(systems: Sequence[str], options: ScaleOptions, step: Step) -> Scale:
+    """Measure each system in sequence.  Raises BftError or OSError."""
     figures = {}
     for name in systems:
         step(f"starting {name}")
         with workplace() as scratch:
-            system = find(name)(scratch / "system", store_bytes=store_bytes_for(options.keys, options.value_size))
+            system = find(name)(scratch / "system", store_bytes=options.keys * (options.value_size + _KEY_BYTES))
             if not isinstance(system, ManagedSystem):
                 raise ConfigurationError(
                     f"--system {name} does not support `bft bench scale`: it is not a ManagedSystem"
@@ -70,17 +82,7 @@ async def measure(systems: Sequence[str], options: ScaleOptions, step: Step) -> 
             system.directory.mkdir()
             async with system.running_at_scale() as session:
                 figures[name] = await _measure(system, session, options, scratch, step)
-    return {
-        "schema": "bft-bench-scale/1",
-        "options": asdict(options),
-        "machine": machine.describe(),
-        "figures": figures,
-    }
-
-
-def store_bytes_for(keys: int, value_size: int) -> int:
-    """Return the number of bytes that `keys` keys count towards a store's limit."""
-    return keys * (value_size + _KEY_BYTES)
+    return Scale(options=options, machine=machine.describe(), figures=figures)
 
 
 async def _measure(
@@ -147,7 +149,7 @@ class _Load:
 
         before = self._now().used
         self._answered_s = time.monotonic()
-        await together(*(write() for _ in range(WRITERS)))
+        await together(*(write() for _ in range(_WRITERS)))
         used = self._now().used.since(before)
         return {"load_per_s": keys / used.seconds, "load_servers_us": sum(filter(None, used.servers_s)) * 1e6 / keys}
 
@@ -181,7 +183,7 @@ class _Load:
                 if time.monotonic() >= until_s and self._session.is_before_checkpoint:
                     is_over = True
 
-        await together(*(write(range(writer, self._options.keys, WRITERS)) for writer in range(WRITERS)))
+        await together(*(write(range(writer, self._options.keys, _WRITERS)) for writer in range(_WRITERS)))
 
     async def _write(self, numbers: Sequence[int]) -> None:
         values = {number: random.randbytes(self._options.value_size) for number in numbers}

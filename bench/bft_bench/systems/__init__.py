@@ -45,11 +45,13 @@ def find(name: str) -> type[System]:
 def class_for(options: BenchOptions) -> type[System]:
     """Return the class of the system specified in `options`.
 
-    Raises ConfigurationError if it cannot be found, or does not support the requested network, disk or service.
+    Raises ConfigurationError if it cannot be found, or does not support one of the options.
     """
-    found = find(options.system)
-    if options.is_slowed and not found.can_be_slowed:
-        raise ConfigurationError(f"--system {options.system} does not support --network or --disk")
+    found = find(options.system) if options.cluster is None else ExistingCluster
+    if unsupported := ", ".join(found.unsupported(options)):
+        if options.cluster is not None:
+            raise ConfigurationError(f"--cluster cannot be combined with {unsupported}, because it is already running")
+        raise ConfigurationError(f"--system {options.system} does not support {unsupported}")
     _check_service(options)
     return found
 

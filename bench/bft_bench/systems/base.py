@@ -2,11 +2,12 @@
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, ClassVar, Final, Protocol
+from typing import ClassVar, Final, Protocol
 
+from bft_bench.documents import Host, RecordedOptions
 from bft_bench.emulation.network import Links
 from bft_bench.faults import Fault
 from bft_bench.options import BenchOptions
@@ -21,7 +22,8 @@ class StoreSession(Protocol):
     """A client's connection, shared by many concurrent tasks.
 
     Both operations must be linearizable, and must raise BftError if they get no response within `options.timeout_s`.
-    In that case a write may have taken effect, or may still take effect later.
+    In that case a write may have taken effect, or may still take effect later.  If `put` returns an integer, that must
+    be the write's revision: its positive position among all writes, with which any number of calls can be checked.
     """
 
     async def put(self, key: bytes, value: bytes) -> object: ...
@@ -52,13 +54,20 @@ class System(ABC):
     """
 
     can_be_slowed: ClassVar[bool] = False  # whether `running` honours `options.network` and `options.disk`
+    supported: ClassVar[Collection[str]] = ("--system", "--identities", "--replicas")  # of `BenchOptions.special`
+
+    @classmethod
+    def unsupported(cls, options: BenchOptions) -> list[str]:
+        """Return the options with which this system cannot be run."""
+        slowing = ("--network", "--disk") if cls.can_be_slowed else ()
+        return [name for name in options.special if name not in (*cls.supported, *slowing)]
 
     def __init__(self, directory: Path, options: BenchOptions | None = None, *, store_bytes: int | None = None) -> None:
         self.directory = directory  # exists; everything that the system writes belongs here
         self.options = options or BenchOptions()
         self.store_bytes = store_bytes  # the capacity that the store must have; None: its default limit
         self.links: Links | None = None  # the proxies for `options.network`, while the system runs
-        self.hosts: list[dict[str, Any]] = []  # for result.json: the machine of each replica, with `options.hosts`
+        self.hosts: list[Host] = []  # for result.json: the machine of each replica, with `options.hosts`
 
     @abstractmethod
     def running(self) -> AbstractAsyncContextManager[None]:
@@ -83,24 +92,24 @@ class System(ABC):
         """Return the status of each replica of bft, with None for one that does not respond."""
         return []
 
-    def wall_clock_lead_s(self, replica: int, status: Status) -> float:
-        """Return how far the wall clock of the replica with this status is ahead of our CLOCK_MONOTONIC."""
+    def wall_clock_lead_s(self, replica: int) -> float:
+        """Return how far a replica's wall clock is ahead of our CLOCK_MONOTONIC."""
         return time.time() - time.monotonic()
 
     async def logs(self) -> list[bytes]:
         """Return the log of each replica on another machine, to be saved with the result."""
         return []
 
-    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
-        """Return the options for result.json that the system knows better than the command line."""
-        return {}
+    def actual_options(self, given: RecordedOptions, statuses: Sequence[Status]) -> RecordedOptions:
+        """Correct the options for result.json where the system knows better than the command line."""
+        return given
 
     async def primary(self) -> int:
         """Return the number by which a fault names the current primary.  etcd's leader is always 0."""
         return 0
 
     async def begin(self, fault: Fault) -> None:
-        """Start a fault.  `BenchOptions` refuses the faults that a system does not support."""
+        """Start a fault.  A system that can do this supports `--behaviour`."""
         raise NotImplementedError
 
     async def end(self, fault: Fault) -> None:

@@ -16,12 +16,22 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
+from msgspec import structs
 
 from bft.common.config import Address
 from bft.errors import EnvironmentFailure, Timeout
-from bft.gateways.etcd.messages import PutRequest, RangeRequest, RangeResponse, RequestOp, StatusResponse, TxnRequest
+from bft.gateways.etcd.messages import (
+    PutRequest,
+    PutResponse,
+    RangeRequest,
+    RangeResponse,
+    RequestOp,
+    StatusResponse,
+    TxnRequest,
+)
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
+from bft_bench.documents import RecordedOptions
 from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import CLIENTS, links_to
 from bft_bench.faults import CRASH, Fault
@@ -46,6 +56,7 @@ class _EtcdApiSystem(System):
     """Base class for systems whose processes serve etcd's API."""
 
     can_be_slowed = True
+    supported = ("--system", "--identities")
     _servers: list[asyncio.subprocess.Process]  # killed at the end of `running`
 
     def pids(self) -> list[int | None]:
@@ -96,6 +107,12 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
     _is_at_scale = False
     _is_wiped = False  # whether the victim has lost its files
+
+    @classmethod
+    def unsupported(cls, options: BenchOptions) -> list[str]:
+        """A member can suffer only an outage."""
+        has_only_outages = all(fault.is_outage and fault.replica < _MEMBERS for fault in options.faults)
+        return [name for name in super().unsupported(options) if not (name == "--behaviour" and has_only_outages)]
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -176,8 +193,8 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
                     return
                 await asyncio.sleep(POLL_S)
 
-    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
-        return {"replicas": _MEMBERS}
+    def actual_options(self, given: RecordedOptions, statuses: Sequence[Status]) -> RecordedOptions:
+        return structs.replace(given, replicas=_MEMBERS)
 
     async def leader_changes(self) -> int:
         return int((await self._status(self._leader))["raftTerm"])
@@ -308,24 +325,11 @@ class GatewaySystem(_EtcdApiSystem):
             self.links = self.cluster.links
             address = f"127.0.0.1:{free_base_port(1)}"
             (self.directory / "address").write_text(address)
-            self._command = [*BFT, "etcd", str(self.cluster.directory), "--listen", address]
-            async with self._serving([self._command]):
+            async with self._serving([[*BFT, "etcd", str(self.cluster.directory), "--listen", address]]):
                 yield
 
     def pids(self) -> list[int | None]:
         return [*self.cluster.pids(), self.pid]
-
-    async def restart(self) -> float:
-        """Kill and restart the gateway, and return the seconds from its start to its first response.
-
-        Raises BftError if it does not start.
-        """
-        self._servers[0].kill()
-        await self._servers[0].wait()
-        began = time.monotonic()
-        self._servers[0] = await self._start(self._command)
-        await self._until_it_answers()
-        return time.monotonic() - began
 
     @contextlib.asynccontextmanager
     async def session(self, client: int) -> AsyncIterator["GrpcSession"]:
@@ -348,8 +352,9 @@ class GrpcSession:
         self._transaction = channel.unary_unary("/etcdserverpb.KV/Txn")
         self._status = channel.unary_unary("/etcdserverpb.Maintenance/Status")
 
-    async def put(self, key: bytes, value: bytes) -> None:
-        await self._call(self._put, PutRequest(key=key, value=value).SerializeToString())
+    async def put(self, key: bytes, value: bytes) -> int:
+        answer = await self._call(self._put, PutRequest(key=key, value=value).SerializeToString())
+        return PutResponse.FromString(answer).header.revision
 
     async def put_all(self, items: Sequence[tuple[bytes, bytes]]) -> None:
         """Write several distinct keys in one transaction."""

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec import structs
+
 from bft import kv
 from bft.client import Client, ClientSettings, connect
 from bft.common.config import ClusterConfig, load_cluster
@@ -19,9 +21,11 @@ from bft.errors import ApplicationError, BftError
 from bft.ops.founding.certificates import add_identity
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
+from bft_bench.documents import RecordedOptions
 from bft_bench.emulation.network import proxied
 from bft_bench.faults import CRASH, FREEZE, PRIMARY, Fault
 from bft_bench.helper import BFT, output_of, spawn
+from bft_bench.options import BenchOptions
 from bft_bench.systems.base import BUNDLE, POLL_S, WAIT_MAX_S, ManagedSystem, System
 from bft_bench.systems.processes import ReplicaControl, ReplicaProcesses
 from bft_bench.systems.statuses import Status, StatusReader
@@ -78,9 +82,12 @@ class SdkSession:
 class PbftSystem(ManagedSystem):
     """A cluster created for the run.  Status checks and fault injection are only available for such a cluster."""
 
-    can_be_slowed = True
     startup_operations = 0  # executed before any load, because `bft cluster up` publishes a custom service's release
     _reader: StatusReader  # while the cluster is running
+
+    @classmethod
+    def unsupported(cls, options: BenchOptions) -> list[str]:  # noqa: ARG003 (all are supported)
+        return []
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -92,7 +99,7 @@ class PbftSystem(ManagedSystem):
             await self._start()
             self._reader = await asyncio.to_thread(StatusReader, self.directory)
             stack.push_async_callback(self._reader.aclose)
-            counts = [status["executed_operations"] for status in await self.statuses() if status is not None]
+            counts = [status.executed_operations for status in await self.statuses() if status is not None]
             self.startup_operations = max(counts, default=0)
             yield
 
@@ -123,8 +130,8 @@ class PbftSystem(ManagedSystem):
     async def statuses(self, *, needs_root: bool = False) -> list[Status]:
         return await self._reader.read(needs_root=needs_root)
 
-    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
-        return _actual_options(self._reader.config, statuses)
+    def actual_options(self, given: RecordedOptions, statuses: Sequence[Status]) -> RecordedOptions:
+        return _actual_options(given, self._reader.config, statuses)
 
     async def begin(self, fault: Fault) -> None:
         """Start a fault by crashing or freezing the replica, or by activating its behaviour."""
@@ -165,12 +172,12 @@ class PbftSystem(ManagedSystem):
             await asyncio.to_thread(shutil.rmtree, self.victim_directory)
 
     async def bring_back_victim(self) -> None:
-        executed = max([status["last_executed"] for status in await self.statuses() if status is not None])
+        executed = max([status.last_executed for status in await self.statuses() if status is not None])
         await self._up(self._control_of(_VICTIM), "--replica", _VICTIM, "--timeout", WAIT_MAX_S)
         async with asyncio.timeout(WAIT_MAX_S):
             while True:
                 status = (await self.statuses())[_VICTIM]
-                if status is not None and status["last_executed"] >= executed and not status["transferring"]:
+                if status is not None and status.last_executed >= executed and not status.transferring:
                     return
                 await asyncio.sleep(POLL_S)
 
@@ -178,7 +185,7 @@ class PbftSystem(ManagedSystem):
         return await self.leader_changes() % self.options.replicas
 
     async def leader_changes(self) -> int:
-        return max([status["view"] for status in await self.statuses() if status is not None], default=0)
+        return max([status.view for status in await self.statuses() if status is not None], default=0)
 
     def get_command(self, key: str) -> list[str]:
         return [*BFT, "kv", "get", key, "--cluster", str(self.directory)]
@@ -260,6 +267,8 @@ class PbftSystem(ManagedSystem):
 class ExistingCluster(System):
     """The cluster passed with `--cluster`, which is already running and may have other users."""
 
+    supported = ("--ordered-reads", "--service")
+
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         here = [launcher.find(home) for home in sorted(self.directory.glob("replica-*"))]
@@ -278,12 +287,11 @@ class ExistingCluster(System):
             return [None] * len(self._config.replicas)
         return await self._reader.read(needs_root=needs_root)
 
-    def wall_clock_lead_s(self, replica: int, status: Status) -> float:
-        """Estimate the lead of a remote clock.  The result is too low by the time that the status took to arrive."""
-        return 0.0 if status is None else float((status["time"] or 0.0) - status["received"])
+    def wall_clock_lead_s(self, replica: int) -> float:
+        return 0.0 if self._reader is None else self._reader.clock_leads_s.get(replica, 0.0)
 
-    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
-        return _actual_options(self._config, statuses)
+    def actual_options(self, given: RecordedOptions, statuses: Sequence[Status]) -> RecordedOptions:
+        return _actual_options(given, self._config, statuses)
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager[SdkSession]:
         return PbftSystem(self.directory, self.options).session(client)
@@ -296,15 +304,13 @@ class ExistingCluster(System):
         return self._pids
 
 
-def _actual_options(config: ClusterConfig, statuses: Sequence[Status]) -> dict[str, Any]:
+def _actual_options(given: RecordedOptions, config: ClusterConfig, statuses: Sequence[Status]) -> RecordedOptions:
     """Describe a cluster with the settings in force that most replicas report, and every durability among them."""
     answers = [status for status in statuses if status is not None]
     protocol = {key: value for table in parameter_tables(config.parameters).values() for key, value in table.items()}
-    for settings, _ in Counter(tuple(status["settings"].items()) for status in answers).most_common(1):
+    for settings, _ in Counter(tuple(status.settings.items()) for status in answers).most_common(1):
         protocol.update(settings)
-    return {
-        "replicas": len(config.replicas),
-        "service": config.service,
-        "durability": ", ".join(sorted({status["durability"] for status in answers})) or "unknown",
-        "protocol": protocol,
-    }
+    durability = ", ".join(sorted({status.durability for status in answers})) or "unknown"
+    return structs.replace(
+        given, replicas=len(config.replicas), service=config.service, durability=durability, protocol=protocol
+    )

@@ -6,14 +6,13 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-import msgspec
-
 from bft.client.admin import BadResponse, connected
+from bft.common.config.status import ReportedStatus
 from bft.errors import InvalidMessage
 from bft.ops.status.observation import administrator_of, open_present
 from bft.ops.status.replica_status import read_status
 
-Status: TypeAlias = dict[str, Any] | None  # None: the server has no status, or does not answer
+Status: TypeAlias = ReportedStatus | None  # None: the server has no status, or does not answer
 
 _ANSWER_S: Final = 10.0
 
@@ -28,9 +27,11 @@ class StatusReader:
         self._identity = administrator_of(cluster)
         self._connections: dict[int, Any] = {}
         self._stack = AsyncExitStack()
+        #: How far each replica's wall clock leads CLOCK_MONOTONIC, too low by the time that its last status travelled.
+        self.clock_leads_s: dict[int, float] = {}
 
     async def read(self, *, needs_root: bool = False) -> list[Status]:
-        """Return each replica's status, with `received`, the time at which it arrived on CLOCK_MONOTONIC."""
+        """Return each replica's status."""
         return await asyncio.gather(*(self._ask(replica.id, needs_root=needs_root) for replica in self.config.replicas))
 
     async def aclose(self) -> None:
@@ -48,4 +49,5 @@ class StatusReader:
             status = read_status(document, n=len(self.config.replicas))
         except (BadResponse, InvalidMessage, OSError, ValueError):
             return None
-        return {**msgspec.to_builtins(status), "received": received}
+        self.clock_leads_s[replica] = (status.time or 0.0) - received
+        return status

@@ -49,7 +49,7 @@ def load(name: str, settings: Mapping[str, int]) -> Behaviour:
         raise ValueError(f"no module named {module_name} in the current directory or on PYTHONPATH")
     make = getattr(module, class_name, None)
     if not (isinstance(make, type) and issubclass(make, Behaviour)):
-        raise ValueError(f"{module_name} has no subclass of bft.sim.byzantine.Behaviour named {class_name}")
+        raise ValueError(f"{module_name} has no subclass of bft.sim.byzantine.Behaviour named {class_name}")  # noqa: TRY004 (a wrong name)
     try:
         inspect.signature(make).bind(**settings)
     except TypeError as error:

@@ -118,7 +118,8 @@ class Readers:
         attempt.delivered.add(replica, seq, result)
         if decided := collector.add(replica, seq, (result,), (0,)):
             _, accepted = decided[0]
-            if self._options.checks_rules and (objection := attempt.delivered.objection_to(accepted)):
+            objection = attempt.delivered.objection_to(accepted)
+            if objection and self._options.checks_rules:
                 raise Violation(objection, event=0, now_ns=self._scheduler.now_ns)  # the simulation fills in the event
             answer = decode_result(accepted.removesuffix(attempt.padding))
             if isinstance(answer, Ok):  # otherwise the client may not read the keys

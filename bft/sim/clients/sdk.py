@@ -250,7 +250,8 @@ class Program:
 
     def _check_accepted(self, exchange: Exchange, accepted: AcceptedOutcome) -> None:
         outcome = accepted.outcome
-        if self._options.checks_rules and (objection := self._delivered.objection_to(outcome)):
+        objection = self._delivered.objection_to(outcome)
+        if objection and self._options.checks_rules:
             self._fail(objection)
         if outcome.request_digest != exchange.request.digest:
             self._fail("a client accepted the outcome of another request")

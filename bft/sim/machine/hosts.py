@@ -38,13 +38,13 @@ from bft.sim.machine.journal import journal_ports
 from bft.sim.machine.network import Address
 from bft.sim.machine.observed_state import ObservedExecutor, ObservedState
 from bft.sim.machine.processor import SENDING_NS, Processor
+from bft.sim.machine.recording import Recording
 from bft.sim.machine.releases import ProcessReleases
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
-from bft.sim.story.recording import Recording
 from bft.sim.typed_service import PREDECESSOR, SUCCESSOR, Release
 
 AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)

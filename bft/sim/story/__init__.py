@@ -1,1 +1,1 @@
-"""What happened in a run, for people: it is recorded, cut to what matters, and then told as text or drawn."""
+"""What happened in a run, for people: its recording is cut to what matters, and then told as text or drawn."""

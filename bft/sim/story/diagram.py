@@ -20,8 +20,8 @@ from matplotlib.patches import FancyArrowPatch
 
 from bft.errors import InvalidArgument
 from bft.sim.machine.network import FIRST_CLIENT, Address
+from bft.sim.machine.recording import Mark, Message, Milestone
 from bft.sim.scheduler import MS, SECOND
-from bft.sim.story.recording import Mark, Message, Milestone
 from bft.sim.story.selection import Story
 
 MESSAGES_MAX: Final = 1000
@@ -133,7 +133,8 @@ class _Diagram:
         return f"{self._story.topic(message).name} arrives"
 
     def _text(self, x: float, y: float, text: str, colour: str = _INK, **style: Any) -> None:
-        self._axes.text(x, y, text, color=colour, **{"ha": "center", "va": "center", "zorder": 6} | style)
+        centred: dict[str, Any] = {"ha": "center", "va": "center", "zorder": 6}
+        self._axes.text(x, y, text, color=colour, **centred | style)
 
     # --- lanes
 

@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 
 from bft.protocol import messages as m
 from bft.sim.machine.network import FIRST_CLIENT, FIRST_NEWCOMER, Address
+from bft.sim.machine.recording import Mark, Message, Milestone, Recording, identity, statement_in
 from bft.sim.options import SimOptions
-from bft.sim.story.recording import Mark, Message, Milestone, Recording, identity, statement_in
 from bft.sim.violation import Violation
 
 _LAST_DELAYS: Final = 4  # a run is shown for this many message delays after the last result

@@ -9,8 +9,8 @@ from typing import Final
 
 from bft.protocol.messages import Seq, View
 from bft.sim.machine.network import FIRST_CLIENT, Address
+from bft.sim.machine.recording import Mark, Message, Milestone
 from bft.sim.scheduler import SECOND
-from bft.sim.story.recording import Mark, Message, Milestone
 from bft.sim.story.selection import Story
 
 LINES_MAX: Final = 60  # unless the reader has cut the run

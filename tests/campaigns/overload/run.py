@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import msgspec
 import uvloop
 
 from bft.errors import BftError
@@ -24,7 +25,6 @@ from bft_bench.load.caller import Caller, SharedState, workload_named
 from bft_bench.load.calls import Calls
 from bft_bench.load.clock import PreciseClock
 from bft_bench.load.generator import Generator
-from bft_bench.load.operations import OPERATIONS_MAX, OperationLog
 from bft_bench.load.record_writer import RecordWriter
 from bft_bench.options import BenchOptions, concurrency_for
 from tests.campaigns.overload.scenes import SCENES, Scene, Stage
@@ -55,7 +55,7 @@ async def generate(stage: Stage, *loads: Load) -> Calls:
     """
     first = loads[0]
     origin_ns = time.monotonic_ns() - int(first.begin_s * 1e9)
-    shared = SharedState(first.options, "load/", OperationLog(first.options.keys, OPERATIONS_MAX), random.Random())
+    shared = SharedState(first.options, "load/", io.BytesIO(), random.Random())
     file = io.BytesIO()
     records = RecordWriter(file)
 
@@ -104,8 +104,8 @@ async def play(scene: Scene, directory: Path, overload_s: float) -> Result:
                 has_lost_lease = holder.done()
                 holder.cancel()
         statuses = await stage.cluster.statuses()
-    (directory / "statuses.json").write_text(json.dumps(statuses))
-    views = [event["view"] for status in statuses if status for event in status["view_events"]]
+    (directory / "statuses.json").write_text(json.dumps(msgspec.to_builtins(statuses)))
+    views = [event.view for status in statuses if status for event in status.view_events]
     return Result(capacity, overload_s, calls, max(views, default=0), statuses.count(None), has_lost_lease)
 
 

@@ -6,19 +6,27 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from bft_bench.documents import Machine, Run, Verdict
 from bft_bench.figures import speed as figures
-from bft_bench.figures.costs import costs
-from bft_bench.figures.usage import ResourceUse
 from bft_bench.load.caller import Caller, SharedState
 from bft_bench.load.calls import Calls
 from bft_bench.load.generator import Generator
-from bft_bench.load.operations import OperationLog
 from bft_bench.load.record_writer import RecordWriter
 from bft_bench.options import BenchOptions
-from bft_bench.run import SCHEMA, Result
+from bft_bench.run import Result
 from tests.helpers.simulated_clock import skip_waits
 
 Store = Callable[[float], Awaitable[object]]  # answers a call that arrives at this time
+MACHINE = Machine(
+    version="0.5.0",
+    python="3.11.2",
+    python_has_pgo=False,
+    cpu="Some CPU",
+    cores=2,
+    memory_mb=8192,
+    kernel="6.1.0-9",
+    file_system="ext4",
+)
 
 
 class VirtualClock:
@@ -53,7 +61,7 @@ def fixed_capacity(per_s: float) -> Store:
 def measured(store: Store, *, late_s: float = 0.0, **given: Any) -> Result:
     """Return the result of a run of 12 s.  `late_s` makes the generator oversleep."""
     options = BenchOptions(**{"clients": 1, "concurrency": 8192, "duration_s": 12} | given)
-    shared = SharedState(options, "", OperationLog(1, 1), random.Random(3))
+    shared = SharedState(options, "", io.BytesIO(), random.Random(3))
     no_session: Any = None
     file = io.BytesIO()
     records = RecordWriter(file)
@@ -73,7 +81,13 @@ def measured(store: Store, *, late_s: float = 0.0, **given: Any) -> Result:
     finally:
         loop.close()
     calls = Calls.of_generators([(file.getvalue(), records.kinds)], 0)
-    idle = ResourceUse(seconds=1, busy_s=0, servers_s=[], threads_s={}, load_s=[0], resident_mb=[])
-    found = figures.of_calls(calls, options.duration_s) | costs(idle, [], [], 0)
-    document = {"schema": SCHEMA, "options": options.document(), "verdict": "safe", "safe": True, "checks": []}
-    return Result(document | {"figures": found | {"view_changes": [], "silent_replicas": []}}, calls)
+    document = Run(
+        began="",
+        options=options.recorded(),
+        machine=MACHINE,
+        verdict=Verdict.SAFE,
+        safe=True,
+        checks=[],
+        figures=figures.of_calls(calls, options.duration_s),
+    )
+    return Result(document, calls)

@@ -53,7 +53,7 @@ async def test_a_host_behind_nat_with_a_fast_clock_gets_the_dialled_address_and_
     monkeypatch.setattr(cluster, "time", Mock(time=lambda: 1000.0, monotonic=lambda: 50.0))
     monkeypatch.setattr(cluster, "_dialled_by_ssh", AsyncMock(return_value=["192.0.2.1"]))
     monkeypatch.setattr(cluster, "round_trip_ms", lambda host, _: 3.0 if host == "192.0.2.1" else "timed out")
-    assert (await remote.survey())["clock_offset_ms"] == 7000
+    assert (await remote.survey()).clock_offset_ms == 7000
     assert (remote.listen.host, remote.peer.host) == ("10.0.0.1", "192.0.2.1")
 
 

@@ -4,12 +4,14 @@ import json
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from bft.errors import ConfigurationError
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
 from bft_bench.faults import Fault
+from bft_bench.helper import typed
 from bft_bench.options import BenchOptions
 from bft_bench.systems import class_for
 from bft_bench.turns import check
@@ -68,7 +70,7 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"system": "etcd", "full_history_mib": 1}, "does not support --full-history"),
         ({"cluster": Path(), "network": Profile(20)}, "--cluster cannot be combined"),
         ({"cluster": Path(), "disk": SlowDisk(5)}, "--cluster cannot be combined"),
-        ({"system": "bft_bench.systems:System", "disk": SlowDisk(5)}, "does not support --network"),
+        ({"system": "bft_bench.systems:System", "disk": SlowDisk(5)}, "does not support --disk"),
         ({"system": "etcd", "durability": "os"}, "does not support --durability"),
         ({"system": "etcd", "faults": (Fault(0, "silent"),)}, "does not support --behaviour"),
         ({"system": "etcd", "faults": (Fault(3, "crash", 1.0),)}, "does not support --behaviour"),
@@ -103,7 +105,7 @@ def test_identities_are_assigned_to_clients_round_robin():
 
 def test_load_network_and_disk_options_reach_a_helper_process_unchanged():
     options = BenchOptions(bundle=2, reads=0.5, network=Profile(20, 100), disk=SlowDisk(5))
-    assert BenchOptions.in_helper(json.loads(json.dumps(options.for_helper()))) == options
+    assert typed(json.loads(msgspec.json.encode(options, enc_hook=str)), BenchOptions) == options
 
 
 def test_a_network_profile_is_parsed_from_a_name_or_explicit_values():

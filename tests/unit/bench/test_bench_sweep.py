@@ -9,6 +9,7 @@ import pytest
 from bft.cli import main
 from bft.errors import EnvironmentFailure, ExitCode
 from bft_bench import sweep
+from bft_bench.documents import Verdict
 from bft_bench.options import BenchOptions
 from bft_bench.reports import plots, report
 from bft_bench.vary import combinations
@@ -39,7 +40,8 @@ class Bench:
         store = fixed_capacity(25 if options.faults else 50)
         result = await asyncio.to_thread(measured, store, rate=options.rate, concurrency=options.concurrency_of(0))
         if len(self.runs) == self.violating:
-            result.document.update(verdict="violated", figures=None)
+            result.document.verdict = Verdict.VIOLATED
+            result.document.figures = None
         return [[result]]
 
 

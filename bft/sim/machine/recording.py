@@ -77,7 +77,7 @@ class Recording:
 
     # --- messages
 
-    def tap(self, link: Link, frame: Any, deliver: Call, is_lost: bool) -> Call:
+    def tap(self, link: Link, frame: Any, deliver: Call, is_lost: bool) -> Call:  # noqa: FBT001 (a callback)
         """Record a frame, and return a call that delivers it and records its arrival."""
         if not isinstance(frame, Sealed):
             return deliver
@@ -89,7 +89,8 @@ class Recording:
         elif sender >= FIRST_CLIENT and isinstance(statement_in(content), Request):
             self.clients.setdefault(content.message.client, sender)
         messages = []
-        for part in content.replies if isinstance(content, Replies) else (content,):
+        parts = content.replies if isinstance(content, Replies) else (content,)
+        for part in parts:
             lie = self._unsent_lies.pop((sender, receiver, identity(part)), None)
             messages.append(Message(sender, receiver, part, self.scheduler.now_ns, lie, is_lost=is_lost))
         self.messages += messages

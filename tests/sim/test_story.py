@@ -5,6 +5,9 @@ from dataclasses import replace
 import pytest
 
 from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector
+from bft.sim import simulation
+from bft.sim.behaviours import custom
+from bft.sim.byzantine import NAMES, parse
 from bft.sim.dense import draw_dense
 from bft.sim.machine.recording import Recording
 from bft.sim.options import SimOptions
@@ -153,3 +156,12 @@ def test_a_client_that_trusts_one_replica_is_caught_accepting_a_false_result(mon
     options = replace(lying("lying_replies"), only_harm=True, requests=12)
     with pytest.raises(Violation, match="a client accepted a false result"):
         simulate(options)
+
+
+# --- one's own behaviour
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_the_checks_of_a_custom_behaviour_accept_every_lie_of_the_catalogue(monkeypatch, name):
+    monkeypatch.setattr(simulation, "parse", lambda text: custom._Custom(text, parse(text)))
+    assert simulate(replace(lying(name), requests=4, quiet_start_ns=300 * MS)).accepted

@@ -8,6 +8,7 @@ import sys
 import traceback
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, TypeVar, get_args, get_origin
 
@@ -16,7 +17,7 @@ import msgspec
 from bft.consensus.effects import Broadcast, Effect, Send, SendReply
 from bft.consensus.events import Event
 from bft.errors import BftError, ExitCode
-from bft.protocol.messages import Authenticated, Batch, EarlyReply, PeerMessage, Proposal, Refusal, Reply
+from bft.protocol.messages import Authenticated, Batch, EarlyReply, PeerMessage, Refusal, Reply
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.signatures.symbolic import statements_of
@@ -130,15 +131,23 @@ def _require_sendable(effect: Effect, context: BehaviourContext) -> None:
         raise ValueError(f"expected one of the receivers {context.others}, got {effect.to!r}")
     if not isinstance(effect, Send | Broadcast):
         return
-    if isinstance(effect.message, Proposal):
-        _checked(effect.message.batch, Batch, "a Batch in a Proposal")
-        _checked(effect.message.header, Authenticated, "a header that is signed with context.signer.sign")
-    elif isinstance(effect.message, Authenticated):
+    if isinstance(effect.message, Authenticated):
         _checked(effect.message.message, _SIGNED, "a statement that replicas send to each other")
     else:
         _checked(effect.message, _UNSIGNED, "a message, or a statement that is signed with context.signer.sign")
     hash(effect)  # fails for a list in place of a tuple
-    statements = [statement.message for statement in statements_of(effect.message)]
-    for part in [*statements, effect.message]:
-        if not isinstance(part, Authenticated):
-            msgspec.convert(msgspec.structs.asdict(part), type(part))  # a constructor does not check the types
+    _require_field_types(effect.message)
+    for statement in statements_of(effect.message):
+        _require_field_types(statement.message)
+
+
+def _require_field_types(message: Any) -> None:
+    """Check what a constructor does not.  A real replica would reject the frame, but a simulated one has no codec."""
+    for name, kind in _field_types(message.__class__):
+        _checked(getattr(message, name), kind, f"{kind.__name__} as {type(message).__name__}.{name}")
+
+
+@cache
+def _field_types(kind: Any) -> list[tuple[str, type]]:
+    found = [(field.name, get_origin(field.type) or field.type) for field in msgspec.structs.fields(kind)]
+    return [(name, outermost) for name, outermost in found if outermost in (int, bytes, tuple, Authenticated, Batch)]

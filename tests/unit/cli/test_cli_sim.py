@@ -231,7 +231,7 @@ def test_an_error_in_a_custom_behaviour_has_its_traceback_and_its_own_exit_code(
         ("alter(self, _, c): return [Broadcast(c.signer.sign(Commit(0, 1, bytes(32), 1)))]", "cannot sign"),
         (
             "alter(self, _, c): return [Broadcast(c.signer.sign(Commit(0, '1', bytes(32), 0)))]",
-            "Expected `int`, got `str`",
+            "expected int as Commit.seq",
         ),
         ("hear(self, event, context): return [None]", "expected events"),
         ("propose(self, batch, context): pass", "expected a Batch"),

@@ -47,7 +47,7 @@ _KINDS = (  # for each part of the protocol, the groups of messages that are hel
 _SHORT_DISKS = (DiskUse(0, 1 << 30, 0, 0), DiskUse(0, 0, 0, 0), DiskUse(-RESERVE_BYTES, 0, 0, 0))  # tight, low, none
 _ALL_KINDS = frozenset([kind for groups in _KINDS for group in groups for kind in group])
 
-Note = Callable[[str], None]
+Note = Callable[..., None]
 
 
 class Faults:
@@ -430,7 +430,7 @@ class Faults:
         for epoch in self._epochs:
             hosts = [host for host in epoch.hosts if host.address in audience and host.correct and host.is_serving]
             if move := epoch.liar.strike(chance, moves, hosts, is_direct=is_direct):
-                self._note(f"the liar's move against {[host.id for host in hosts]}: {move}")
+                self._note(f"the liar's move against {[host.id for host in hosts]}: {move}", is_told=False)
 
     def _repeat_lie(self) -> None:
         """Have the liar make its standing move.  Its random choices are the same each time, and so is the lie."""

@@ -722,7 +722,7 @@ class Simulation:
 
     def _on_accepted(self, client: SimulatedClient, request: Request, accepted: AcceptedOutcome) -> None:
         what = f"client {request.client[:4].hex()} has the outcome of {request.session}/{request.number}"
-        self._trace.note(self.scheduler.now_ns, what)
+        self._note(what, is_told=False)
         if self.recording is not None:
             self.recording.mark(
                 FIRST_CLIENT + client.index, Milestone.ACCEPTED, "accepted a result of", seq=accepted.outcome.seq
@@ -744,9 +744,10 @@ class Simulation:
             self._restarted += 1
             self.scheduler.after(0, self._faults.restart, epoch.hosts[self._restarted % epoch.options.n])
 
-    def _note(self, what: str) -> None:
+    def _note(self, what: str, *, is_told: bool = True) -> None:
+        """Add a line to the trace.  Unless the messages already show it, a story tells it as a fault."""
         self._trace.note(self.scheduler.now_ns, what)
-        if self.recording is not None:
+        if self.recording is not None and is_told:
             self.recording.mark(None, Milestone.FAULT, what)
 
 

@@ -113,9 +113,11 @@ class _Diagram:
     def _lay_out(self) -> dict[tuple[int, str], float]:
         """Return the position of each moment, which is a time and what happens then."""
         story = self._story
-        moments = [(message.arrived_ns, self._arrival(message)) for message in story.messages if message.arrived_ns]
+        # Of what happens at one time, a message that takes no time comes first, and the causes precede the effects.
+        moments = [self._sending(each) for each in story.messages if each.arrived_ns == each.sent_ns]
+        moments += [self._arrival(message) for message in story.messages if message.arrived_ns]
         moments += [(mark.at_ns, mark.kind) for mark in story.marks]
-        moments += [(message.sent_ns, story.topic(message).name) for message in story.messages]
+        moments += map(self._sending, story.messages)
         ordered = sorted(dict.fromkeys(moments), key=lambda moment: moment[0])
         positions = {ordered[0]: _APART}
         for before, moment in pairwise(ordered):
@@ -129,8 +131,11 @@ class _Diagram:
             positions[moment] = positions[before] + step
         return positions
 
-    def _arrival(self, message: Message) -> str:
-        return f"{self._story.topic(message).name} arrives"
+    def _sending(self, message: Message) -> tuple[int, str]:
+        return message.sent_ns, self._story.topic(message).name
+
+    def _arrival(self, message: Message) -> tuple[int, str]:
+        return message.arrived_ns or 0, f"{self._story.topic(message).name} arrives"
 
     def _text(self, x: float, y: float, text: str, colour: str = _INK, **style: Any) -> None:
         centred: dict[str, Any] = {"ha": "center", "va": "center", "zorder": 6}
@@ -171,11 +176,11 @@ class _Diagram:
 
     def _ends(self, message: Message) -> tuple[tuple[float, float], tuple[float, float]]:
         """Return where an arrow begins and ends.  If the message never arrives, it ends short of the lane."""
-        x = self._x[message.sent_ns, self._story.topic(message).name]
+        x = self._x[self._sending(message)]
         y = self._y[message.sender]
         target = self._y[message.receiver]
         if message.arrived_ns:
-            return (x, y), (self._x[message.arrived_ns, self._arrival(message)], target)
+            return (x, y), (self._x[self._arrival(message)], target)
         return (x, y), (x + 0.7 * _DELAY, target + (0.2 if y > target else -0.2))
 
     def _draw_message(self, message: Message) -> None:
@@ -219,13 +224,9 @@ class _Diagram:
         found: defaultdict[tuple[str, str], list[_Phase]] = defaultdict(list)
         for message in self._story.messages:
             topic = self._story.topic(message)
-            parts = [f"view {topic.view}"] if topic.view is not None else []
-            if topic.seqs and topic.name != "REQUEST":
-                parts.append(f"seq {topic.seqs[0]}")
-            elif topic.name == "REQUEST" and message.sender < FIRST_CLIENT:
-                parts.append("relayed")
+            is_relayed = topic.name == "REQUEST" and message.sender < FIRST_CLIENT
             (left, _), (right, _) = self._ends(message)
-            phase = _Phase(topic.name, ", ".join(parts), left, min(right, left + 2 * _DELAY))
+            phase = _Phase(topic.name, "relayed" if is_relayed else topic.position, left, min(right, left + 2 * _DELAY))
             same = found[phase.name, phase.detail]
             if same and left <= same[-1].right:
                 same[-1] = same[-1]._replace(right=max(phase.right, same[-1].right))
@@ -239,8 +240,7 @@ class _Diagram:
         for phase in self._phases():
             middle = (phase.left + phase.right) / 2
             half = max(phase.right - phase.left, _CHARACTER * len(phase.name), 0.055 * len(phase.detail)) / 2
-            row = next((row for row, x in enumerate(free_from) if x <= middle - half), len(free_from))
-            free_from[row : row + 1] = [middle + half + 0.05]
+            row = _take_row(free_from, middle - half, middle + half)
             y = 0.32 + row * (_ROW + 0.04)
             colour = _COLOURS.get(phase.name, _GREY)
             self._axes.plot((phase.left, phase.right), (y, y), color=colour, linewidth=1.5, clip_on=False)
@@ -284,11 +284,13 @@ class _Diagram:
         for x, passed_ns in self._waits:
             self._axes.fill_between((x - 0.09, x + 0.09), 0.2, y + 0.15, color="#e8ebef", linewidth=0, zorder=0)
             self._text(x, self._bottom / 2, f"{passed_ns / MS:,.0f} ms pass", _GREY, rotation=90, size=7)
-        for mark in self._story.marks:
-            if mark.party is None:
-                y -= 0.15
-                self._text(self._x[mark.at_ns, mark.kind], y, textwrap.shorten(mark.text, 70), _RED, ha="left", size=7)
-        return y
+        rows: list[float] = []
+        for fault in [mark for mark in self._story.marks if mark.party is None]:
+            x = self._x[fault.at_ns, fault.kind]
+            text = textwrap.shorten(fault.text, 70)
+            row = _take_row(rows, x, x + _CHARACTER * len(text))
+            self._text(x, y - 0.15 * (1 + row), text, _RED, ha="left")
+        return y - 0.15 * len(rows)
 
     def _add_to_legend(self, meaning: str, **style: Any) -> None:
         self._legend.setdefault(meaning, Line2D([], [], **style))
@@ -304,3 +306,10 @@ class _Diagram:
             frameon=False,
             fontsize=9,
         )
+
+
+def _take_row(free_from: list[float], left: float, right: float) -> int:
+    """Return the first row of labels that is free from `left` on, and occupy it up to `right`."""
+    row = next((row for row, x in enumerate(free_from) if x <= left), len(free_from))
+    free_from[row : row + 1] = [right + 0.05]
+    return row

@@ -36,6 +36,15 @@ class Topic(NamedTuple):
     digest: m.Digest | None = None
     is_housekeeping: bool = False
 
+    @property
+    def position(self) -> str:
+        """The view and the sequence numbers that the message itself names, such as "view 0, seq 2"."""
+        parts = [] if self.view is None else [f"view {self.view}"]
+        if self.seqs and self.name != "REQUEST":
+            ends = dict.fromkeys((self.seqs[0], self.seqs[-1]))
+            parts.append(f"seq {'..'.join(map(str, ends))}")
+        return ", ".join(parts)
+
 
 class Story:
     """The selected messages and marks of a run, each in the order of time.
@@ -103,7 +112,8 @@ class Story:
 
     def _is_general(self, message: Message) -> bool:
         topic = self.topic(message)
-        return not topic.seqs and topic.name != "REQUEST"
+        is_relevant = self.cut.has_housekeeping or not topic.is_housekeeping
+        return is_relevant and not topic.seqs and topic.name != "REQUEST"
 
     # --- names
 
@@ -122,7 +132,9 @@ class Story:
             case m.ViewChange() | m.Complaint() | m.NewView() | m.ShortNewView():
                 return Topic(name.removeprefix("SHORT-"), said.view)
             case m.Batches(batches):
-                return Topic(name, seqs=tuple([each.seq for each in batches if each.commits]))
+                return Topic(
+                    name, seqs=tuple([each.seq for each in batches if each.commits]), is_housekeeping=not batches
+                )
             case m.Checkpoint():
                 return Topic(name, seqs=(said.seq,), is_housekeeping=True)
             case _:

@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from bft.protocol.messages import Seq, View
 from bft.sim.machine.network import FIRST_CLIENT, Address
 from bft.sim.machine.recording import Mark, Message, Milestone
 from bft.sim.scheduler import SECOND
@@ -63,7 +62,7 @@ def _grouped(story: Story) -> list[_Line]:
             text = _message_text(story, what)
             is_routine = not what.lie
         elif what.kind is not Milestone.SYNC:
-            text = f"{what.text} {_position(None, what.seq, story.batch_name(what.seq, what.digest))}".strip()
+            text = _mark_text(story, what)
             is_routine = what.kind in _ROUTINE
         else:
             continue
@@ -80,8 +79,7 @@ def _grouped(story: Story) -> list[_Line]:
 
 def _message_text(story: Story, message: Message) -> str:
     topic = story.topic(message)
-    seq = topic.seqs[0] if topic.seqs and topic.name != "REQUEST" else None
-    words = [topic.name, _position(topic.view, seq, story.batch_of(message))]
+    words = [topic.name, _with_batch(topic.position, story.batch_of(message))]
     if message.lie:
         words.append(f" <- {_LIES[message.lie]}")
     if message.is_lost:
@@ -93,9 +91,14 @@ def _message_text(story: Story, message: Message) -> str:
     return " ".join(filter(None, words))
 
 
-def _position(view: View | None, seq: Seq | None, batch: str) -> str:
-    parts = {"view": view, "seq": seq, "batch": batch or None}
-    return ", ".join(f"{name} {value}" for name, value in parts.items() if value is not None)
+def _mark_text(story: Story, mark: Mark) -> str:
+    if mark.seq is None:
+        return mark.text
+    return _with_batch(f"{mark.text} seq {mark.seq}", story.batch_name(mark.seq, mark.digest))
+
+
+def _with_batch(text: str, batch: str) -> str:
+    return f"{text}, batch {batch}" if batch else text
 
 
 def _rows(story: Story, line: _Line) -> Iterator[str]:

@@ -224,7 +224,7 @@ def _count_lies(liars: Sequence[tuple[int, str]], lies: Mapping[int, int], *, is
             click.echo(f"error: {problem}: check its methods' names, and the role that it needs", err=True)
             return ExitCode.FAILED
         if not is_quiet:
-            click.echo(f"replica {replica} told {lies[replica]:,} lies as {text}")
+            click.echo(f"lies of replica {replica} as {text}: {lies[replica]:,}")
     return ExitCode.OK
 
 

@@ -36,7 +36,7 @@ def test_the_page_leads_from_a_file_to_its_diagram_and_its_plot(typed, tmp_path)
     story, _, campaign, measured = map(typed, "".join(blocks("sh")).splitlines())
     assert "batch B  <- LIE" in story
     assert "PRE-PREPARE" in (tmp_path / "run.svg").read_text()
-    assert "lies as liars:TwoFaced" in campaign
+    assert "lies of replica 0 as liars:TwoFaced" in campaign
     assert "proven faulty: 0" in measured
     assert json.loads((tmp_path / "two-faced/result.json").read_text())["safe"]
     assert (tmp_path / "two-faced/run.png").exists()

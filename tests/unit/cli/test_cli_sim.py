@@ -105,7 +105,7 @@ def test_the_behaviour_option_makes_a_simulated_replica_misbehave(bft, monkeypat
     monkeypatch.setattr(simulation, "simulate", lambda options, *show: simulate(replace(options, requests=10), *show))
     result = bft("sim", "--seed", 1, "-n", 4, "--quiet", "--behaviour", "0=equivocate_split")
     assert result.code == ExitCode.OK
-    assert "lies as equivocate_split" in result.out
+    assert "lies of replica 0 as equivocate_split" in result.out
     assert "accused [0]" in result.out
 
 
@@ -252,4 +252,4 @@ def test_a_behaviour_that_never_lies_fails_the_command(own, arguments):
 
 def test_false_answers_to_fast_reads_count_as_lies(bft):
     result = bft("sim", "--seed", 1, "--family", "delay", "--requests", 5, "--behaviour", "2=stale_reads", "--quiet")
-    assert "lies as stale_reads" in result.out
+    assert "lies of replica 2" in result.out

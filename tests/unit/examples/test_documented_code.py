@@ -70,8 +70,8 @@ def test_the_description_in_the_reference_matches_the_counter_service():
 
 @pytest.fixture
 def liars(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The module that docs/reference/behaviours.md asks the reader to write."""
-    (tmp_path / "liars.py").write_text(snippet("reference/behaviours.md", "class OneCommit"))
+    """The module that docs/reference/attack-it.md asks the reader to write."""
+    (tmp_path / "liars.py").write_text(snippet("reference/attack-it.md", "class TwoFaced"))
     monkeypatch.syspath_prepend(tmp_path)
 
 
@@ -98,9 +98,9 @@ def test_every_behaviour_option_in_the_documentation_parses(page):
 
 @pytest.mark.usefixtures("liars")
 def test_a_custom_behaviour_runs_in_the_simulator():
-    held = scenario(1, n=4, byzantine=((0, "liars:OneCommit(to=2)"),), loss=0.05)
+    held = scenario(1, n=4, byzantine=((0, "liars:TwoFaced"),), loss=0.05)
     assert held.accepted > 0
-    assert held.accused == ()
+    assert held.accused == (0,)
 
 
 def test_the_page_on_web_applications_shows_the_code_that_is_tested():

@@ -23,6 +23,7 @@ from bft_bench.load.calls import Calls
 from bft_bench.load.processes import LoadGenerator, connected
 from bft_bench.options import BenchOptions
 from bft_bench.systems import Start, System, started
+from bft_bench.systems.pbft import PbftSystem
 from bft_bench.systems.statuses import Status
 from bft_bench.verdict import checks, verdict_of
 
@@ -170,7 +171,11 @@ def _measurement(
 async def _results(side: _Side, began: datetime) -> list[Result]:
     system = side.system
     options = replace(side.options, faults=side.measurements[-1].faults)
-    with expecting_lies([fault.replica for fault in options.faults if not fault.is_outage]):
+    liars = [fault.replica for fault in options.faults if not fault.is_outage]
+    if isinstance(system, PbftSystem):
+        for liar in liars:
+            system.require_working_behaviour(liar)
+    with expecting_lies(liars):
         found = await checks(options, system, side.load.prefix, await side.load.finish())
     verdict = verdict_of(found)
     logs = await system.logs()

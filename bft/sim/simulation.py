@@ -296,11 +296,12 @@ class Simulation:
             self._finish_rollout()
         if self.members.are_several and options.byzantine_clients:
             self._change_policy()
-        self._check_history()
         if options.only_harm:
+            self._check_history()
             return self._report()
         self._check_convictions(self.epochs[-1], max(self._cores, key=lambda core: core.last_executed))
         self._check_errors()
+        self._check_history()
         run = self._report()
         if not options.beat_ns or options.seed % _JOURNAL_EVERY == 0:
             self._check_journal()

@@ -42,6 +42,12 @@ def test_the_page_leads_from_a_file_to_its_diagram_and_its_plot(typed, tmp_path)
     assert (tmp_path / "two-faced/run.png").exists()
 
 
+@pytest.mark.slow
+def test_the_benchmark_shows_the_traceback_of_a_typo(typed, tmp_path):
+    (tmp_path / "liars.py").write_text(blocks("python")[0].replace("context.others", "context.other"))
+    assert 'liars.py", line 16' in typed(blocks("sh")[-1], ExitCode.BEHAVIOUR)
+
+
 def test_two_faulty_replicas_of_four_cause_a_fork(typed):
     (command,) = re.findall(r"`(bft sim [^`]*--harm[^`]*)`", PAGE)
     assert "executed different batches" in typed(command, ExitCode.FAILED)

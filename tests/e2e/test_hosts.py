@@ -109,6 +109,7 @@ def assert_benchmark_spares_production(network: Network) -> None:
     wait_until(lambda: not any(list(network.disk(host).glob("var/tmp/bft-bench-*")) for host in HOSTS))
 
 
+@pytest.mark.slow
 def test_a_member_of_a_consortium_installs_and_controls_only_its_own_replica(network: Network) -> None:
     network.boot(1)
     network.type("bft member init north --host 10.0.0.1 && bft member init south --host 10.0.0.254 --replicas 3")

@@ -34,7 +34,7 @@ def old() -> Release:
         skip_unless_required(str(error))
 
 
-@pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
+@pytest.mark.parametrize("workload", [STORE, pytest.param(TYPED, marks=pytest.mark.slow)], ids=lambda each: each.name)
 @pytest.mark.timeout(900)
 def test_upgrading_from_the_old_release_under_load_fails_no_call(
     old: Release, workload: Workload, tmp_path: Path

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import shutil
 import signal
+import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from dataclasses import replace
@@ -21,6 +22,8 @@ from bft.errors import ApplicationError, BftError
 from bft.ops.founding.certificates import add_identity
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
+from bft.ops.running.lifecycle import last_message
+from bft.sim.behaviours.custom import FAILURE, BehaviourFailed
 from bft_bench.documents import RecordedOptions
 from bft_bench.emulation.network import proxied
 from bft_bench.faults import CRASH, FREEZE, PRIMARY, Fault
@@ -36,6 +39,7 @@ from bft_crypto.certificates import Role
 _VICTIM: Final = 2  # not the primary, unless the view changes twice
 _BATCHES_SHORT: Final = 10  # the margin before a checkpoint, to leave room for writes that are still in flight
 _STORE_MIB_MIN: Final = 1024
+_TRACEBACK_LINES: Final = 60
 
 
 class SdkSession:
@@ -146,6 +150,14 @@ class PbftSystem(ManagedSystem):
             await self._up(control, "--replica", fault.replica)
         else:
             await control.send_signal(fault.replica, signal.SIGCONT if fault.behaviour == FREEZE else signal.SIGUSR1)
+
+    def require_working_behaviour(self, replica: int) -> None:
+        """If a custom behaviour has ended its replica on this machine, print the traceback and raise BehaviourFailed."""
+        lines = launcher.tail(self._replica_directory(replica) / launcher.LOG_FILE, _TRACEBACK_LINES)
+        reason = last_message(lines)
+        if reason.startswith(FAILURE):
+            sys.stderr.writelines(f"{line}\n" for line in lines if not line.startswith(("{", "error: ")))
+            raise BehaviourFailed(reason)
 
     async def kill(self, replica: int) -> None:
         """Kill a replica with SIGKILL, and wait until its process is gone."""

@@ -24,6 +24,8 @@ from bft.sim.signatures.symbolic import statements_of
 
 T = TypeVar("T")
 
+FAILURE: Final = "the behaviour "  # how the message of `BehaviourFailed` begins
+
 _SIGNED: Final = tuple([get_args(kind)[0] for kind in get_args(PeerMessage) if get_origin(kind)])
 _UNSIGNED: Final = tuple([kind for kind in get_args(PeerMessage) if not get_origin(kind)])
 
@@ -76,7 +78,7 @@ def _blamed_on(name: str) -> Iterator[None]:
     except Exception as error:
         sys.stderr.write("".join(traceback.format_exception(error)))
         reason = f"{type(error).__name__}: {error}".splitlines()[0]
-        raise BehaviourFailed(f"the behaviour {name} failed with {reason}; correct its code") from error
+        raise BehaviourFailed(f"{FAILURE}{name} failed with {reason}; correct its code") from error
 
 
 class _Custom(Behaviour):

@@ -30,6 +30,7 @@ from bft.protocol.messages import (
 from bft.replica import run
 from bft.sim.behaviours.base import MS, Behaviour
 from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.behaviours.lie_counter import LieCounter
 from bft.sim.behaviours.replica import ByzantineReplica
 from bft_crypto.keys import PrivateKey
 from tests.campaigns.attacks.table import VICTIM
@@ -214,7 +215,9 @@ BEHAVIOURS: Final[dict[str, Callable[[Path], Switched]]] = {  # each is made fro
 def main(directory: Path, name: str) -> int:
     behaviour = BEHAVIOURS[name](directory.parent)
     signal.signal(signal.SIGUSR1, lambda *_: behaviour.switch())
-    return run(directory, make_replica=partial(ByzantineReplica, behaviour=behaviour, chance=random.Random(0)))
+    lies = LieCounter(behaviour, time.time)
+    faulty = partial(ByzantineReplica, behaviour=behaviour, chance=random.Random(0), lies=lies)
+    return run(directory, make_replica=faulty)
 
 
 if __name__ == "__main__":

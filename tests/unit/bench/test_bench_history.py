@@ -7,17 +7,10 @@ from hypothesis import strategies as st
 from bft.kv import Entry
 from bft_bench.load import history
 from bft_bench.load.history import Contradiction, History
-from bft_bench.load.operations import ABSENT, GARBLED, NO_REVISION, OPERATION, Fate, number_of, value_of
+from bft_bench.load.operations import ABSENT, GARBLED, NO_REVISION, Fate, number_of, value_of
+from tests.unit.bench.operations import get, put
 
 SIZE = 32
-
-
-def put(number: int, begin: int, end: int, revision: int = NO_REVISION, fate: Fate = Fate.DONE, key: int = 1) -> bytes:
-    return OPERATION.pack(key, True, fate, number, revision, begin, end)
-
-
-def get(found: int, begin: int, end: int, key: int = 1) -> bytes:
-    return OPERATION.pack(key, False, Fate.DONE, found, NO_REVISION, begin, end)
 
 
 def holds(*operations: bytes) -> bool:

@@ -19,7 +19,7 @@ from bft_bench.options import BenchOptions
 from bft_bench.systems.pbft import PbftSystem
 from bft_bench.systems.statuses import Status
 from bft_bench.verdict import checks, explained, is_settled, of_replicas, verdict_of
-from tests.unit.bench.test_bench_history import put
+from tests.unit.bench.operations import put
 
 
 def status(seq: int = 9, root: str = "aa", accused: tuple[int, ...] = (), executed: int = 104) -> ReportedStatus:

@@ -11,13 +11,18 @@ from pathlib import Path
 from typing import Any
 
 _EVERY = 10
+_SPARED = 50  # so that the demo reaches its load
 _calls = count(1)
 
 Put = Callable[[], Awaitable[int]]
 
 
 def _strikes() -> bool:
-    return next(_calls) % _EVERY == 0
+    return _is_due(next(_calls))
+
+
+def _is_due(number: int) -> bool:
+    return number > _SPARED and number % _EVERY == 0
 
 
 # --- in the client.  Each replaces one put in ten, and gets the honest put.
@@ -118,7 +123,7 @@ def _plant_in_replica(fault: Callable[[Callable[[], bytes], int], bytes]) -> Non
         def call() -> bytes:
             return honest(self, ctx, operation)
 
-        return fault(call, ctx.offset) if ctx.offset % _EVERY == 0 else call()
+        return fault(call, ctx.offset) if _is_due(ctx.offset) else call()
 
     KeyValue.apply = apply  # type: ignore[method-assign]
     del KeyValue.apply_many  # which executes plain puts without it

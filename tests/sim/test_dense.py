@@ -52,6 +52,17 @@ def test_a_seed_that_once_failed_passes(seed, n):
     assert simulate(replace(draw_dense(seed, n), handovers=0)).accepted  # they were added after these failures
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1410, id="a new process takes over a state to which the WAL does not lead"),
+        pytest.param(2770, id="one step accepts an old proposal and ends a release"),
+    ],
+)
+def test_a_seed_that_once_failed_at_a_switch_of_releases_passes(seed):
+    assert simulate(draw_dense(seed, 7)).accepted
+
+
 def test_a_campaign_covers_every_cluster_size_from_four_to_ten():
     assert {dense_size(seed) for seed in range(1000)} == set(SIZES) == set(range(4, 11))
 

@@ -92,6 +92,7 @@ class SimulatedDisk:
         self.release_note = ReleaseNote()
         # For the checks only: the records that each process of this epoch made durable, including truncated ones.
         self.history: list[list[Record]] = [[]]
+        self.truncated: Seq = 0  # also for the checks
         self._durable: list[Entry] = []
         self._tail: list[Entry] = []  # the entries [synced, appended)
         self._begins: Seq = 0  # the checkpoint after which the current epoch began
@@ -147,6 +148,7 @@ class SimulatedDisk:
     def truncate(self, seq: Seq) -> None:
         """Drop the entries that are no longer needed once the state at checkpoint `seq` has been saved."""
         self._durable = wal.still_needed(self._durable, seq)
+        self.truncated = seq
 
     def recover(
         self, begins: Seq = 0, limits: Limits | None = None

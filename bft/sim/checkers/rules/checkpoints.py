@@ -24,7 +24,7 @@ class CheckpointRules(Rules):
         self._dropped: Seq = 0  # the last truncation that the disk has carried out
         self._fetched_after: dict[Seq, Seq] = {}  # for each body fetched for a NEW-VIEW, the truncation before it
         self._highest_root: Seq = 0  # the last checkpoint whose state the process has had
-        self._gap: Seq = 0  # the WAL does not lead to this checkpoint
+        self._gap = known.host.disk.truncated  # the WAL does not lead to this checkpoint, even after a handover
         self._adopted: set[Seq] = set()  # the stable checkpoints of this process
         self._proven: Seq = 0  # the highest checkpoint that the delivered messages prove
         self._recorded = {committed_in(record) for records in known.host.disk.history for record in records}

@@ -203,7 +203,8 @@ class ClockRules(Rules):
             return
         if header.seq in known.reproposed or known.is_primary:
             return
-        if not (self._has_time and known.has_state and known.may_execute):
+        # `may_execute` describes the end of the step, which may have executed the last batch of a release.
+        if not (self._has_time and known.has_state and (known.may_execute or known.has_effect(fx.Executed))):
             return
         running_ns = known.now_ns - self._outages_ns
         if self._expected is None:
@@ -213,5 +214,6 @@ class ClockRules(Rules):
         most_ns = max(known.now_ns + self._most_ns, most_ns + (running_ns - then_ns) // 4)
         self._expected = running_ns, least_ns, most_ns
         tolerated_ns = batch.clock_ns + known.parameters.thresholds.clock_lag_max_ns
-        self.may_be_held_back = most_ns + _ROUNDING_NS > tolerated_ns
-        self.is_held_back = least_ns - _ROUNDING_NS > tolerated_ns
+        was_possible = self.may_be_held_back and not known.may_execute  # the replica may have ignored this proposal
+        self.may_be_held_back = was_possible or most_ns + _ROUNDING_NS > tolerated_ns
+        self.is_held_back = known.may_execute and least_ns - _ROUNDING_NS > tolerated_ns

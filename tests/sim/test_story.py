@@ -141,6 +141,10 @@ def test_correct_code_does_no_harm(seed):
     assert simulate(replace(draw_dense(seed, 4), only_harm=True)).accepted
 
 
+def test_a_timely_run_does_no_harm():
+    assert simulate(replace(SimOptions.draw_timely(2, 4), only_harm=True)).accepted
+
+
 def test_the_story_of_a_fork_keeps_both_proposals_and_both_executions():
     story = story_of(FORK)
     assert story.violation is not None

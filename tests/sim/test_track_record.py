@@ -67,6 +67,7 @@ def test_a_replica_that_missed_everything_catches_up_in_an_idle_cluster():
     assert run.accepted == 36
 
 
+@pytest.mark.usefixtures("only_timeouts")
 def test_backups_suspect_a_primary_that_never_proposes_a_request():
     """The primary sends no PRE-PREPARE, so the timer has to start when the request is received."""
     run = scenario(byzantine=((0, "silent"),))
@@ -119,6 +120,7 @@ def test_a_proposal_repeated_under_the_next_sequence_number_does_not_break_agree
     assert [effect.seq for effect in stage.effects if isinstance(effect, Executed)] == [1]
 
 
+@pytest.mark.usefixtures("only_timeouts")
 def test_the_new_view_keeps_a_batch_that_only_one_replica_committed():
     """The primary reaches only two of the three backups, and then goes silent."""
     run = scenario(
@@ -132,12 +134,17 @@ def test_the_new_view_keeps_a_batch_that_only_one_replica_committed():
     assert run.accepted == 90
 
 
-def test_one_faulty_replica_cannot_make_view_numbers_run_away():
+@pytest.mark.usefixtures("only_timeouts")
+@pytest.mark.parametrize("seed", range(4))  # it takes a replica that hears another's VIEW-CHANGE before it times out
+def test_one_faulty_replica_cannot_make_view_numbers_run_away(seed):
     """One replica votes for higher and higher views while the primary is unreachable."""
     run = scenario(
+        seed=seed,
         byzantine=((3, "view_change_spam:jump=1000"),),
-        rounds=((3 * SECOND, ((1, 2, 3), (0,))),),
+        rounds=((100 * MS, ALL_CONNECTED), (3 * SECOND, ((1, 2, 3), (0,)))),
         fault_phase_ns=3 * SECOND,
+        delay_ns=20 * MS,
+        think_ns=40 * MS,
     )
     assert run.view < 10
 

@@ -152,7 +152,7 @@ class PbftSystem(ManagedSystem):
             await control.send_signal(fault.replica, signal.SIGCONT if fault.behaviour == FREEZE else signal.SIGUSR1)
 
     def require_working_behaviour(self, replica: int) -> None:
-        """If a custom behaviour has ended its replica on this machine, print the traceback and raise BehaviourFailed."""
+        """If a custom behaviour has ended this local replica, print the traceback and raise BehaviourFailed."""
         lines = launcher.tail(self._replica_directory(replica) / launcher.LOG_FILE, _TRACEBACK_LINES)
         reason = last_message(lines)
         if reason.startswith(FAILURE):

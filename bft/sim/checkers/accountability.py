@@ -18,6 +18,7 @@ class AccountabilityChecker(Checker):
     def __init__(self, *world: Any) -> None:
         super().__init__(*world)
         self._registry.on_signed = None
+        self.delays = None
         self.histories: dict[ReplicaId, dict[Seq, Digest]] = {}
 
     @property

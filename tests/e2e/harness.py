@@ -120,9 +120,11 @@ def kill(cluster: ProcessCluster, replica: int) -> None:
 
 
 def causes_of_view_changes(cluster: ProcessCluster) -> list[str]:
+    """Return each replica's cause for each view change.  A planned change is logged only when the view is entered."""
     logs = [(cluster.replica(replica) / launcher.LOG_FILE).read_text() for replica in range(cluster.n)]
     lines = [line for log in logs for line in log.splitlines()]
-    return [json.loads(line)["cause"] for line in lines if "view change started" in line or "view entered" in line]
+    changes = [json.loads(line) for line in lines if "view change started" in line or "view entered" in line]
+    return [cause for _, _, cause in dict.fromkeys((each["replica"], each["view"], each["cause"]) for each in changes)]
 
 
 def wait_until(condition: Callable[[], bool]) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec import structs
@@ -53,7 +53,15 @@ def speed(calls: Calls, begin_s: float, end_s: float, *, of: Calls | None = None
     )
 
 
-def around(calls: Calls, begin_s: float, end_s: float | None, seconds: float) -> list[Period | None]:
+class Periods(NamedTuple):
+    """The figures around a fault.  A period that is too short to measure is None."""
+
+    before: Period | None
+    during: Period | None
+    after: Period | None
+
+
+def around(calls: Calls, begin_s: float, end_s: float | None, seconds: float) -> Periods:
     """Return the figures before, during and after a fault.  A call that overlaps the fault counts only as during it."""
     end_s = seconds if end_s is None else min(end_s, seconds)
     measured = calls.in_flight_between(0.0, seconds)
@@ -61,7 +69,7 @@ def around(calls: Calls, begin_s: float, end_s: float | None, seconds: float) ->
     if begin_s >= _PERIOD_S_MIN:
         before = speed(calls, 0.0, begin_s, of=measured.where(measured.ended_s < begin_s))
     during = speed(calls, begin_s, end_s) if begin_s < end_s else None
-    return [before, during, _from_on(measured, end_s, seconds)]
+    return Periods(before, during, _from_on(measured, end_s, seconds))
 
 
 def _from_on(calls: Calls, begin_s: float, seconds: float) -> Period | None:
@@ -131,8 +139,13 @@ def of_calls(calls: Calls, seconds: float, faults: Sequence[FaultReport] = ()) -
         after_pause=after_pause(measured, faults, seconds),
     )
     for fault in faults:
-        fault.before, fault.during, fault.after = around(calls, fault.begin_s, fault.end_s, seconds)
+        periods = around(calls, fault.begin_s, fault.end_s, seconds)
+        fault.before = periods.before
+        fault.during = periods.during
+        fault.after = periods.after
     first_s = min((fault.begin_s for fault in faults), default=0.0)
     if first_s >= _PERIOD_S_MIN:
-        figures.before_fault, figures.since_fault, _ = around(calls, first_s, None, seconds)
+        periods = around(calls, first_s, None, seconds)
+        figures.before_fault = periods.before
+        figures.since_fault = periods.during
     return figures

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -73,9 +74,24 @@ async def test_connection_attempts_share_a_lookup_and_use_a_late_answer_once(nam
     assert names.asked == [SLOW.host] * 2
 
 
-def test_the_admin_request_timeout_includes_the_dns_lookup(names):
+def test_a_request_to_an_admin_port_ends_if_no_name_server_answers(names, monkeypatch):
+    monkeypatch.setattr(resolver, "TIMEOUT_S", 0.01)
     with pytest.raises(OSError, match="lookup of slow"):
-        fetch_json(SLOW, "/status", timeout_s=0.01)
+        fetch_json(SLOW, "/status")
+
+
+async def test_a_slow_lookup_does_not_use_up_the_time_of_the_replica(names):
+    asyncio.get_running_loop().call_later(0.05, names.answers.set)
+    async with resolver.timeout_after_lookup(SLOW, 0.01):
+        assert names.answers.is_set()
+    assert await resolver.resolve(SLOW) == ["127.0.0.1"]
+    assert names.asked == [SLOW.host]
+
+
+def test_no_command_counts_a_lookup_against_a_replica():
+    """Each of these timeouts would be around a dial."""
+    sources = [*Path(bft.__file__).parent.glob("ops/**/*.py")]
+    assert [source.name for source in sources if "asyncio.timeout(" in source.read_text()] == []
 
 
 async def test_clients_and_backups_use_the_other_replicas_while_a_lookup_hangs(tmp_path, names, monkeypatch):

@@ -8,6 +8,7 @@ from bft.client.identity import ClientIdentity
 from bft.common.codec import Limits
 from bft.common.config import ReplicaEntry
 from bft.common.net.connection import ConnectionSettings, TlsConnection
+from bft.common.net.resolver import timeout_after_lookup
 from bft.common.proofs.epochs import Epochs
 from bft.protocol.quorum import Quorums
 
@@ -40,11 +41,10 @@ class _Inquiry:
         quorum = Quorums.of(len(self._cluster.replicas)).quorum
         asking = [asyncio.ensure_future(self._ask(entry)) for entry in self._cluster.located]
         try:
-            with suppress(TimeoutError):
-                for asked in asyncio.as_completed(asking, timeout=_WAIT_S):
-                    await asked
-                    if self._later is not None or len(self._in_same_epoch) >= quorum:
-                        break
+            for asked in asyncio.as_completed(asking):
+                await asked
+                if self._later is not None or len(self._in_same_epoch) >= quorum:
+                    break
         finally:
             for task in asking:
                 task.cancel()
@@ -53,11 +53,12 @@ class _Inquiry:
 
     async def _ask(self, entry: ReplicaEntry) -> None:
         with suppress(OSError, ValueError):  # the resolver raises UnicodeError for some hosts
-            connection = await TlsConnection.dial(entry.client, entry.id, self._context, self._settings, self)
-            try:
-                await asyncio.shield(connection.begun)
-            finally:
-                connection.close()
+            async with timeout_after_lookup(entry.client, _WAIT_S):
+                connection = await TlsConnection.dial(entry.client, entry.id, self._context, self._settings, self)
+                try:
+                    await asyncio.shield(connection.begun)
+                finally:
+                    connection.close()
 
     def _follow(self, proofs: bytes) -> None:
         self._later = self._epochs.follow(proofs)

@@ -8,8 +8,9 @@ thread instead, and callers that need the same address share one lookup.
 import asyncio
 import os
 import socket
+from collections.abc import AsyncIterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import Final
@@ -18,7 +19,7 @@ from bft.common.config import Address
 from bft.common.net.forks import compute_in_thread, unpatched
 
 TIMEOUT_S: Final = 8.0  # the system's resolver tries the second name server after 5 s
-_lookups: Final[dict[Address, Future[list[str]]]] = {}  # in progress, or finished after all callers gave up
+_lookups: Final[dict[Address, Future[list[str]]]] = {}  # in progress, or finished but not used yet
 _unhelpful: Final[dict[Address, list[str]]] = {}  # the IP addresses passed to `try_last`, most recent last
 _UNHELPFUL_MAX: Final = 8  # per name
 os.register_at_fork(after_in_child=_lookups.clear)  # the threads stay with the parent
@@ -32,6 +33,23 @@ async def resolve(address: Address) -> list[str]:
     if _is_numeric(address):
         return [address.host]
     lookup = _lookup_of(address)
+    await _wait_for(lookup, address)
+    return _result(address, lookup, 0)
+
+
+@asynccontextmanager
+async def timeout_after_lookup(address: Address, timeout_s: float) -> AsyncIterator[None]:
+    """Like `asyncio.timeout` for a block that dials `address`, but the time starts once the name has been looked up.
+
+    Otherwise a slow name server would make a working replica look silent.  Raises OSError if no name server answers.
+    """
+    if not _is_numeric(address):
+        await _wait_for(_lookup_of(address), address)  # the block's `resolve` finds the result waiting
+    async with asyncio.timeout(timeout_s):
+        yield
+
+
+async def _wait_for(lookup: Future[list[str]], address: Address) -> None:
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
 
@@ -40,18 +58,19 @@ async def resolve(address: Address) -> list[str]:
             loop.call_soon_threadsafe(ended.set)
 
     lookup.add_done_callback(wake)
-    with suppress(TimeoutError):
+    try:
         async with asyncio.timeout(TIMEOUT_S):
             await ended.wait()
-    return _result(address, lookup, 0)
+    except TimeoutError:
+        raise socket.gaierror(socket.EAI_AGAIN, _no_answer(address)) from None
 
 
-def resolve_blocking(address: Address, timeout_s: float = TIMEOUT_S) -> list[str]:
+def resolve_blocking(address: Address) -> list[str]:
     """Resolve an address to a non-empty list of IP addresses, blocking the calling thread.
 
     Raises OSError if the lookup fails, or UnicodeError if the name is malformed.
     """
-    return [address.host] if _is_numeric(address) else _result(address, _lookup_of(address), timeout_s)
+    return [address.host] if _is_numeric(address) else _result(address, _lookup_of(address), TIMEOUT_S)
 
 
 def try_last(address: Address, host: str) -> None:

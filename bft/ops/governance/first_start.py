@@ -22,6 +22,7 @@ from bft.common.codec.sizes import STATE_PIECE
 from bft.common.config import ClusterConfig, ReplicaEntry
 from bft.common.config.status import ReportedStatus
 from bft.common.escaping import plain
+from bft.common.net.resolver import timeout_after_lookup
 from bft.common.net.tcp import explain
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
@@ -107,7 +108,7 @@ def has_started(position: Position, *, is_bound: bool) -> bool:
 async def ask_position(cluster: ClusterConfig, replica: int, identity: ClientIdentity) -> Position:
     """Query a replica about its startup, whether it is part of the epoch or still waiting to be added."""
     try:
-        async with asyncio.timeout(_ANSWER_S):
+        async with timeout_after_lookup(cluster.located[replica].client, _ANSWER_S):
             document = await inspect(cluster, replica, identity)
         status = read_process(document)
         if status.epoch != cluster.epoch:

@@ -15,6 +15,7 @@ from bft.client import connect
 from bft.client.admin import BadResponse, ask_for_json
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.common.codec import Resume
+from bft.common.net import resolver
 from bft.errors import BftError, ConfigurationError, InvalidMessage
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import launcher
@@ -122,14 +123,14 @@ async def _order_batches(cluster: ClusterDirectory, identity: str, count: int) -
     Opening the session accounts for one of them.
     """
     with suppress(BftError):
-        async with connect(cluster.directory, identity=identity, timeout=_STEP_S) as client:
+        async with connect(cluster.directory, identity=identity, timeout=resolver.TIMEOUT_S + _STEP_S) as client:
             for _ in range(count - 1):
-                await client.next_offset()
+                await client.next_offset(timeout=_STEP_S)
 
 
 async def _release(cluster: ClusterDirectory, who: ClientIdentity, root: str) -> None:
-    for entry in cluster.config.replicas:
+    for entry in cluster.config.located:
         if entry.member == who.subject.member:
             with suppress(BadResponse, InvalidMessage, OSError, ValueError):  # it is asked again
-                async with asyncio.timeout(_STEP_S):
+                async with resolver.timeout_after_lookup(entry.client, _STEP_S):
                     await ask_for_json(cluster.config, entry.id, who, Resume(0, bytes.fromhex(root)))

@@ -28,6 +28,7 @@ from bft.common.codec import Examine
 from bft.common.codec.sizes import PROVE_KEY
 from bft.common.config import ClusterConfig, load_replica
 from bft.common.escaping import plain
+from bft.common.net.resolver import timeout_after_lookup
 from bft.errors import BftError, InvalidMessage
 from bft.execution.activity import and_others, name_of
 from bft.execution.event_log import is_event, readable_event
@@ -169,7 +170,7 @@ class _Replicas:
 
     async def _ask(self, replica: int, question: Examine) -> _Answer | None:
         try:
-            async with asyncio.timeout(_ANSWER_S):
+            async with timeout_after_lookup(self._config.located[replica].client, _ANSWER_S):
                 return msgspec.convert(await ask_for_json(self._config, replica, self._identity, question), _Answer)
         except (BadResponse, InvalidMessage, OSError, ValueError):
             return None

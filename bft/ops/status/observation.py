@@ -22,7 +22,7 @@ from bft.common.config import Address, ClusterConfig
 from bft.common.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 from bft.common.config.status import Accusation, ReportedStatus
 from bft.common.escaping import plain
-from bft.common.net.resolver import resolve_blocking, unanswered
+from bft.common.net.resolver import resolve_blocking, timeout_after_lookup
 from bft.common.proofs.epochs import store_beside
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage, VerificationFailed
 from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
@@ -218,7 +218,7 @@ class _Administrator:
         from bft.common.net.tcp import explain
 
         async def ask() -> Any:
-            async with asyncio.timeout(CONNECTION_TIMEOUT_S):
+            async with timeout_after_lookup(config.located[replica].client, CONNECTION_TIMEOUT_S):
                 return await inspect(config, replica, self.identity, needs_root=needs_root)
 
         try:
@@ -228,8 +228,7 @@ class _Administrator:
         except (BadResponse, InvalidMessage) as error:
             raise BftError(plain(str(error))) from error
         except TimeoutError as error:
-            unknown = "timed out; run `bft doctor` on the replica's machine to check whether its disk hangs"
-            raise BftError(unanswered(config.located[replica].client) or unknown) from error
+            raise BftError("timed out; its machine or the network is down, or it is paused or hangs") from error
         except OSError as error:
             raise BftError(explain(error).lower()) from error
 
@@ -360,7 +359,7 @@ def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> 
 
 
 def _fetch_body(address: Address, path: str, timeout_s: float) -> bytes:
-    head, _, body = _fetch(address, path, time.monotonic() + timeout_s).partition(b"\r\n\r\n")
+    head, _, body = _fetch(address, path, timeout_s).partition(b"\r\n\r\n")
     version, _, status = head.partition(b"\r\n")[0].partition(b" ")
     if version.startswith(b"HTTP/") and status.startswith(b"503"):  # the body says why
         raise OSError(plain(body[:_REASON_BYTES_MAX].decode(errors="replace").strip()))
@@ -369,10 +368,12 @@ def _fetch_body(address: Address, path: str, timeout_s: float) -> bytes:
     return body
 
 
-def _fetch(address: Address, path: str, until: float) -> bytes:
+def _fetch(address: Address, path: str, timeout_s: float) -> bytes:
     """Read the whole response within a deadline.  The timeout of http.client would restart with each byte."""
+    hosts = resolve_blocking(address)
+    until = time.monotonic() + timeout_s
     received = bytearray()
-    with _connect(address, until) as connection:
+    with _connect(hosts, address.port, until) as connection:
         connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
         while len(received) <= _ANSWER_BYTES_MAX:
             connection.settimeout(_left_s(until))
@@ -383,12 +384,12 @@ def _fetch(address: Address, path: str, until: float) -> bytes:
     raise ValueError(f"the response exceeds the limit of {_ANSWER_BYTES_MAX} bytes")
 
 
-def _connect(address: Address, until: float) -> socket.socket:
-    *others, last = resolve_blocking(address, _left_s(until))
+def _connect(hosts: Sequence[str], port: int, until: float) -> socket.socket:
+    *others, last = hosts
     for host in others:
         with suppress(OSError):
-            return socket.create_connection((host, address.port), timeout=_left_s(until) / (len(others) + 1))
-    return socket.create_connection((last, address.port), timeout=_left_s(until))
+            return socket.create_connection((host, port), timeout=_left_s(until) / len(hosts))
+    return socket.create_connection((last, port), timeout=_left_s(until))
 
 
 def _left_s(until: float) -> float:

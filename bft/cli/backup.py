@@ -1,10 +1,11 @@
 """`bft backup` and `bft restore`: save the certified state to a file, and create a new cluster from that state."""
 
+import shutil
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -29,12 +30,14 @@ from bft.cli.output import (
     show_members,
     show_transfer,
     showing_progress,
+    warn,
     warn_of_retired,
 )
 from bft.errors import VerificationFailed
 
 if TYPE_CHECKING:
     from bft.ops.journal.selection import Moment
+    from bft.ops.restore.backup import SavedBackup
     from bft.ops.restore.backup_replay import BackedUpState
 
 _files_argument = click.argument("files", metavar="FILE...", type=PATH, nargs=-1)
@@ -78,13 +81,16 @@ def backup() -> None:
     """Copy the data of a cluster or of a replica to a file (DIR --out FILE), or verify backups."""
 
 
-@backup.command(epilog=examples("bft backup take mycluster --out state.backup"))
+@backup.command(
+    epilog=examples("bft backup take mycluster --out state.backup", "bft backup prod --from-disks --out saved")
+)
 @cluster_directory
 @click.option("--out", type=PATH, required=True, help="The file to create. An existing file is never overwritten.")
 @click.option("--fresh", is_flag=True, help="Wait for a new checkpoint first, so that all earlier writes are included.")
+@click.option("--from-disks", is_flag=True, help="Back up the files of each of your replicas. --out is then a folder.")
 @as_administrator
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) -> None:
+def take(directory: Path, out: Path, *, fresh: bool, from_disks: bool, identity: str, as_json: bool) -> None:
     """Copy the data of the cluster or of the replica in DIR to a file.
 
     A backup of a cluster contains the state at the latest stable checkpoint, and requires the right to read all keys. A
@@ -93,36 +99,52 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 
     A backup of a replica's directory contains the saved checkpoint and the later batches that the replica has committed
     or prepared. It requires neither rights nor a quorum, and works whether or not the replica is running. A member that
-    is not allowed to read all keys gets this kind of backup instead, provided that its replica is in DIR. With
+    is not allowed to read all keys gets this kind of backup instead, if its replica is in DIR or on a host. With
     --fresh, the command first waits until that replica has saved the new checkpoint.
+
+    After a disaster, use --from-disks. It takes this kind of backup from every replica of DIR that still has data,
+    through ssh if it is on a host, and copies the hosts' releases of your service into DIR.
 
     Everything in the file is signed by a quorum, so no replica can forge a backup.
     """
-    from bft.common.config import short_id
     from bft.common.config.replica import FILE_NAME
-    from bft.ops.restore.backup import back_up_replica, take_backup
+    from bft.ops.restore.backup import back_up_from_disks, back_up_replica, take_backup
+    from bft.ops.status.observation import open_present
 
     began = time.monotonic()
-    if not (directory / FILE_NAME).exists():
-        made = take_backup(
-            directory, out, identity=identity, fresh=fresh, progress=show_transfer, report=partial(click.echo, err=True)
-        )
-    elif fresh:
+    is_replica = (directory / FILE_NAME).exists()
+    if fresh and (is_replica or from_disks):
         raise click.UsageError(
             "--fresh cannot be used with a replica's directory, which already contains the latest batches"
         )
+    if from_disks:
+        saved = back_up_from_disks(open_present(directory, identity), out, warn)
+    elif is_replica:
+        saved = {out: back_up_replica(directory, out)}
     else:
-        made = back_up_replica(directory, out)
-    found = {"file": str(out), "cluster": made.cluster, "seq": made.seq, "root": made.root.hex(), "bytes": made.size}
-    if as_json:
-        print_json(found | {"batches": made.batches, "seconds": round(time.monotonic() - began, 3)})
+        saved = {out: take_backup(directory, out, identity=identity, fresh=fresh, progress=show_transfer, report=warn)}
+    if not as_json:
+        for path, made in saved.items():
+            click.echo(_summary(path, made))
         return
+    seconds = round(time.monotonic() - began, 3)
+    documents = [
+        {"file": str(path), "cluster": made.cluster, "seq": made.seq, "root": made.root.hex(), "bytes": made.size}
+        | {"batches": made.batches, "seconds": seconds}
+        for path, made in saved.items()
+    ]
+    print_json(documents if from_disks else documents[0])
+
+
+def _summary(out: Path, made: "SavedBackup") -> str:
+    from bft.common.config import short_id
+
     line = f"{out}: state of {short_id(made.cluster)} at checkpoint {made.seq}"
     if made.root:
         line += f", root {made.root.hex()[:16]}"
     if made.batches:
         line += f", and {made.batches} later batches"
-    click.echo(f"{line}, {made.size} bytes")
+    return f"{line}, {made.size} bytes"
 
 
 @backup.command(
@@ -343,9 +365,11 @@ def restore(
     from bft.common.config import short_id
     from bft.common.config.cards import SUFFIX, Card
     from bft.execution.journal.tree import edge_in
+    from bft.ops.directory import LIBRARIES
     from bft.ops.founding.new_cluster import Terms, next_step
     from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
     from bft.ops.kubernetes.namespaces import note_restore
+    from bft.ops.machines.hosts import load_directories
     from bft.ops.restore.backup import restore_alone, restore_together
     from bft_crypto.names import OWNER
 
@@ -398,7 +422,10 @@ def restore(
             plan["replicas"] = plan["replicas"] or len(old.replicas)
             member = old.members[0].name if len(old.members) == 1 else OWNER
             made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
-    note_restore(directory, cluster if cluster.is_dir() else cluster.parent, old)
+    old_directory = cluster if cluster.is_dir() else cluster.parent
+    note_restore(directory, old_directory, old)
+    if (old_directory / LIBRARIES).exists() and not (directory / LIBRARIES).exists():
+        shutil.copy(old_directory / LIBRARIES, directory)
     click.echo(f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with")
     click.echo("\n".join(description))
     click.echo(
@@ -413,7 +440,8 @@ def restore(
     click.echo("keep the old cluster.toml and cluster.epochs: they are required to verify the old cluster's receipts")
     if len(made.members) < len(old.members):
         click.echo("the policy still refers to the clients of all old members: `bft policy show` prints it")
-    if cards:
-        click.echo(f"compare the fingerprint with all members; then {next_step(directory)}")
-    else:
-        click.echo(next_step(directory))
+    options = " --new"
+    if load_directories(old_directory):
+        options += f" --instead-of {quote(str(old_directory))}"
+    step = next_step(directory, options)
+    click.echo(f"compare the fingerprint with all members; then {step}" if cards else step)

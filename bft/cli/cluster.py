@@ -357,7 +357,7 @@ def restart(
 
 def _restart_pods(directory: Path, replica: int | None, *, rolling: bool, timeout_s: float) -> None:
     from bft.ops.kubernetes.rollout import Pods
-    from bft.ops.running.rolling_restart import RollingRestart
+    from bft.ops.running.rolling_restart import RollingRestart, require_execution
     from bft.ops.status.observation import open_present
 
     cluster = open_present(directory)
@@ -366,6 +366,7 @@ def _restart_pods(directory: Path, replica: int | None, *, rolling: bool, timeou
         RollingRestart(cluster, pods, timeout_s=timeout_s, report=click.echo).run(replica)
     else:
         pods.restart_together(replica, report=click.echo)
+        require_execution(cluster, timeout_s=timeout_s, report=click.echo)
 
 
 @cluster.command(epilog=examples("bft cluster resume mycluster --accept-results", "bft cluster resume mycluster"))
@@ -381,8 +382,9 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
     """Resume a cluster that halted because its replicas diverged, after you have corrected the service.
 
     The command waits until a quorum of replicas has the same state, and then tells your member's replicas to vote for
-    that state. Every member must run it. If the correction does not help, nothing is lost: correct the service again
-    and repeat the command.
+    that state. Every member must run it. It succeeds once the cluster has executed a new request. If the correction
+    does not help, nothing is lost: correct the service again and repeat the command. If the replicas are on hosts,
+    first run `install.sh DIR --unapproved`.
 
     For replicas that were not started by `up` or install.sh, omit --accept-results. Instead, run
     `bft replica accept-results` and `bft replica override` for each replica, and restart it.

@@ -9,6 +9,8 @@ The directory contains::
     DIR/administrator.key         signs the member's cards, proposals and approvals; stays on this machine
     DIR/hosts.toml                exists if the replicas run under systemd on other machines
     DIR/kubernetes.toml           exists if the replicas run in pods, or the cluster was restored
+    DIR/requirements.txt          the libraries of the member's own service, for its hosts
+    DIR/restored.zip              the release with which a restored cluster begins
     DIR/ca/                       the member's CA and its key; stays on this machine
     DIR/clients/NAME/             client.crt and client.key of one client
     DIR/replica-N/                everything that one replica needs, and nothing more
@@ -33,6 +35,8 @@ NEXT_CA_DIRECTORY: Final = "ca-next"  # until the members have approved the CA
 OLD_CA_DIRECTORY: Final = "ca-old"  # while the clients get certificates of the new CA
 ADMINISTRATOR_KEY: Final = "administrator.key"
 NEXT_ADMINISTRATOR_KEY: Final = "administrator-next.key"  # until the members have approved the key
+LIBRARIES: Final = "requirements.txt"
+RESTORED_RELEASE: Final = "restored.zip"
 CLIENTS: Final = "clients"
 REPLICA_CERTIFICATE: Final = "replica.crt"
 

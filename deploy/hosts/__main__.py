@@ -14,20 +14,44 @@ from bft.ops.machines.placement import refuse_if_in_pods
 from bft.ops.running.lifecycle import NotReady, ReplicaStopped
 from bft.ops.status.observation import open_present
 from bft.replica.storage.scratch import scratch_directory
+from deploy.hosts import removal
+from deploy.hosts.failures import Failures
 from deploy.hosts.installer import Installer
-from deploy.hosts.inventory import take_inventory
+from deploy.hosts.inventory import Inventory, take_inventory
 from deploy.hosts.playbooks import Playbooks
+from deploy.hosts.removal import Data
 
 
 @click.command()
 @click.argument("directory", metavar="DIR", envvar="BFT_CLUSTER", type=click.Path(path_type=Path))
+@click.option("--new", "is_new", is_flag=True, help="Confirm that the cluster is new or restored, and has never run.")
+@click.option(
+    "--instead-of",
+    "old_directory",
+    metavar="OLD",
+    type=click.Path(path_type=Path),
+    help="With --new, after a restore: first stop the replicas of the directory OLD, and set their files aside.",
+)
 @click.option("--previous", is_flag=True, help="Go back to the previous version of bft, with a rolling restart.")
 @click.option("--unapproved", is_flag=True, help="Install your service even if it is not approved, for an override.")
+@click.option("--uninstall", is_flag=True, help="Stop the replicas for good and remove bft. Keys and data stay.")
+@click.option("--delete-data", is_flag=True, help="With --uninstall: delete the replicas' keys and data too.")
 @click.option(
     "--timeout", type=click.FloatRange(0.1), default=120.0, show_default=True, help="Seconds to wait for replicas."
 )
 @click.option("--verbose", "-v", count=True, help="Make Ansible print more. Repeatable.")
-def install(directory: Path, *, previous: bool, unapproved: bool, timeout: float, verbose: int) -> None:
+def install(
+    directory: Path,
+    *,
+    is_new: bool,
+    old_directory: Path | None,
+    previous: bool,
+    unapproved: bool,
+    uninstall: bool,
+    delete_data: bool,
+    timeout: float,
+    verbose: int,
+) -> None:
     """Install this checkout and the replicas of DIR on their machines, and start the replicas that are not running.
 
     The machines are those that you passed to `bft cluster init` or `bft member init`. Each must run Debian or Ubuntu,
@@ -36,21 +60,27 @@ def install(directory: Path, *, previous: bool, unapproved: bool, timeout: float
     It is always safe to run the command again. A new version is installed beside the running one, and takes effect with
     `bft cluster restart`. If a host fails, the others are still installed, and the command exits with 4.
     """
+    if sum([previous, uninstall, is_new or unapproved]) > 1:
+        raise click.UsageError("--previous and --uninstall cannot be combined with each other, --new or --unapproved")
+    if old_directory and not is_new:
+        raise click.UsageError("--instead-of requires --new")
+    if delete_data and not uninstall:
+        raise click.UsageError("--delete-data requires --uninstall")
+    failures = Failures(click.echo)
     errors: list[BftError] = []
     try:
-        cluster = open_present(directory)
-        refuse_if_in_pods(directory)
-        _lock_until_exit(directory)
+        inventory = _open(directory)
         with scratch_directory(directory) as scratch:
-            playbooks = Playbooks(scratch, ["-v" for _ in range(verbose)])
-            installer = Installer(take_inventory(cluster), playbooks, scratch, timeout_s=timeout, report=click.echo)
-            try:
+            if uninstall:
+                removal.uninstall(inventory, Data.DELETE if delete_data else Data.KEEP, failures, click.echo)
+            else:
+                playbooks = Playbooks(scratch, ["-v" for _ in range(verbose)])
+                installer = Installer(inventory, playbooks, scratch, failures, timeout_s=timeout, report=click.echo)
                 if previous:
                     installer.go_back()
                 else:
-                    installer.install(unapproved=unapproved)
-            finally:
-                errors += installer.failures.by_host.values()
+                    old = _open(old_directory) if old_directory else None
+                    installer.install(unapproved=unapproved, is_new=is_new, instead_of=old)
     except BftError as error:
         errors.append(error)
     except OSError as error:
@@ -58,9 +88,17 @@ def install(directory: Path, *, previous: bool, unapproved: bool, timeout: float
     except KeyboardInterrupt:
         click.echo("interrupted; run the command again to continue", err=True)
         sys.exit(128 + signal.SIGINT)
+    errors = [*failures.by_host.values(), *errors]
     for each in errors:
         _show(each)
     sys.exit(errors[0].exit_code if errors else ExitCode.OK)
+
+
+def _open(directory: Path) -> Inventory:
+    cluster = open_present(directory)
+    refuse_if_in_pods(directory)
+    _lock_until_exit(directory)
+    return take_inventory(cluster)
 
 
 def _lock_until_exit(directory: Path) -> None:

@@ -6,14 +6,14 @@ from shlex import quote
 from typing import Final
 
 from bft.common.config.replica import FIRST_START
-from bft.errors import EnvironmentFailure
+from bft.errors import EnvironmentFailure, NoQuorum
 from bft.ops.directory import ClusterDirectory
+from bft.ops.governance.first_start import Timing
 from bft.ops.machines import ssh
 from bft.ops.machines.hosts import SUDO, add_directories
 from bft.ops.progress import Report
 from bft.ops.running.units import Units
-from bft.ops.status.health import judge
-from bft.ops.status.observation import observe
+from bft.ops.status.observation import Observation, observe
 from bft.replica.storage.files import sync_directory
 from bft.replica.storage.first_start import Marker
 from deploy.hosts import plan, survey
@@ -23,9 +23,15 @@ from deploy.hosts.survey import ARRIVING_KEY, KEY
 
 
 class HandOver:
-    """Makes the copy on a host the only one.  `scratch` must be inside the member's directory."""
+    """Makes the copy on a host the only one.  `scratch` must be inside the member's directory.
 
-    def __init__(self, cluster: ClusterDirectory, scratch: Path, failures: Failures, report: Report) -> None:
+    With `is_new`, the operator vouches that the replicas have never run.
+    """
+
+    def __init__(
+        self, cluster: ClusterDirectory, scratch: Path, failures: Failures, report: Report, *, is_new: bool
+    ) -> None:
+        self._is_new: Final = is_new
         self._cluster: Final = cluster
         self._scratch: Final = scratch
         self._failures: Final = failures
@@ -38,27 +44,27 @@ class HandOver:
             with self._failures.isolated(host):
                 self._delete_local_directories(host, placed)
                 arrived += placed
-        members = [each for each in arrived if not each.replica.is_joining]
-        earlier = [each.replica.entry.id for each in members if each.step is Step.KEEP]
-        has_begun = self._has_begun()
-        if not has_begun and 0 < len(earlier) < len(members):  # their silence would prove nothing
+        earlier = [each.replica.entry.id for each in arrived if each.step is Step.KEEP and not each.replica.is_joining]
+        new = [each for each in arrived if each.step is not Step.KEEP]
+        seen = observe(self._cluster)
+        if earlier and any(self._timing(each, seen) is Timing.UNKNOWN for each in new):
             Units(self._cluster, report=self._report).start(earlier, timeout_s=timeout_s)
-            has_begun = self._has_begun()
-        for each in arrived:
-            if each.step is not Step.KEEP:
-                with self._failures.isolated(each.unit.host):
-                    self._activate(each, is_late=has_begun and not each.replica.is_joining)
+            seen = observe(self._cluster)
+        for each in new:
+            with self._failures.isolated(each.unit.host):
+                self.require_decision(each, seen)
+                self._activate(each, is_late=self._timing(each, seen) is Timing.TOO_LATE)
 
-    def _has_begun(self) -> bool:
-        if self._cluster.config.epoch:
-            return True
-        parameters = self._cluster.config.parameters
-        observations = observe(self._cluster)
-        return plan.has_begun(
-            [o.status.last_executed for o in observations],
-            begins=parameters.begins.seq,
-            has_progress=judge(observations, parameters).progress,
-        )
+    def require_decision(self, placed: Placed, seen: Sequence[Observation]) -> None:
+        """Raise NoQuorum unless the replicas or the operator have said whether this one may have run before."""
+        if self._timing(placed, seen) is Timing.UNKNOWN and not self._is_new:
+            raise NoQuorum(
+                f"too few replicas answer to tell whether replica {placed.replica.entry.id} has run before; if the "
+                "cluster has never run, pass --new; if this directory may be an old copy, start the others first"
+            )
+
+    def _timing(self, placed: Placed, seen: Sequence[Observation]) -> Timing:
+        return plan.judge_first_start(self._cluster.config, seen, is_joining=placed.replica.is_joining)
 
     def _delete_local_directories(self, host: str, placed: Sequence[Placed]) -> None:
         ssh.run(host, ["sync"])

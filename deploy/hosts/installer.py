@@ -30,6 +30,7 @@ from deploy.hosts.hand_over import HandOver
 from deploy.hosts.inventory import Inventory
 from deploy.hosts.plan import Placed, Step
 from deploy.hosts.playbooks import Playbooks
+from deploy.hosts.removal import make_way
 from deploy.hosts.survey import NoPython, Survey
 
 _SOFTWARE: Final = CURRENT.parent
@@ -46,9 +47,16 @@ class Installer:
     """Installs a member's replicas.  `scratch` must be inside the member's directory.  Methods raise BftError."""
 
     def __init__(
-        self, inventory: Inventory, playbooks: Playbooks, scratch: Path, *, timeout_s: float, report: Report
+        self,
+        inventory: Inventory,
+        playbooks: Playbooks,
+        scratch: Path,
+        failures: Failures,
+        *,
+        timeout_s: float,
+        report: Report,
     ) -> None:
-        self.failures: Final = Failures(report)
+        self._failures: Final = failures
         self._cluster: Final = inventory.cluster
         self._observations: Final = inventory.observations
         self._entries: Final = inventory.entries
@@ -61,8 +69,11 @@ class Installer:
         self._quorums: Final = Quorums.of(len(self._cluster.config.replicas))
         self._checked: list[_Host] = []
 
-    def install(self, *, unapproved: bool) -> None:
-        """Install this checkout and the service, hand over the new replicas, and start those that are not running."""
+    def install(self, *, unapproved: bool, is_new: bool, instead_of: Inventory | None = None) -> None:
+        """Install this checkout and the service, hand over the new replicas, and start those that are not running.
+
+        The replicas of the cluster `instead_of` are set aside first.
+        """
         unbound = [o for o in self._observations if o.reachable and not release_of(o.status).is_bound]
         service = software.choose_service(
             self._cluster,
@@ -74,16 +85,27 @@ class Installer:
         if service is not None and self._is_overridden and not unapproved:
             self._report("note: the hosts keep their release, because the cluster runs under an override")
             service = service._replace(replaces=False)
+        if instead_of is not None:
+            if instead_of.cluster.config.cluster == self._cluster.config.cluster:
+                raise ConfigurationError("--instead-of must name the directory of another cluster")
+            make_way(instead_of, self._report)
         self._check_hosts()
         if not self._hosts:
             return
+        hand_over = HandOver(self._cluster, self._scratch, self._failures, self._report, is_new=is_new)
+        placed = [each for host in self._hosts for each in host.placed]
+        if all(each.step is not Step.KEEP for each in placed):  # otherwise the others may answer once they are started
+            hand_over.require_decision(placed[0], self._observations)
         environments = self._collect_packages()
         variables = partial(self._variables, service=service, unapproved=unapproved)
         self._play({host.name: variables(host, environments[host.name]) for host in self._hosts})
-        hand_over = HandOver(self._cluster, self._scratch, self.failures, self._report)
         hand_over.run({host.name: host.placed for host in self._hosts}, timeout_s=self._timeout_s)
         if unapproved:  # the replicas may be crashing, and would not execute this release yet
-            self._report(f"nothing was started; see `bft cluster restart {self._directory} --together --override`")
+            self._report(
+                f"nothing was started; after a divergence, run `bft cluster resume {self._directory} "
+                f"--accept-results`, and after a crash or a hang, `bft cluster restart {self._directory} --together "
+                "--override`"
+            )
             return
         self._start()
         self._report_outdated(environments, service)
@@ -104,13 +126,13 @@ class Installer:
             if host.survey.current not in (environments[host.name], host.survey.previous):
                 self._report(f"{host.name} keeps {host.survey.current}, which was not installed from this checkout")
                 continue
-            with self.failures.isolated(host.name):
+            with self._failures.isolated(host.name):
                 plan.check_previous(host.name, host.survey, execution=execution)
                 variables[host.name] = self._variables_for_previous(host)
         if variables:
             self._play(variables)
         units = Units(self._cluster, report=self._report)
-        if self.failures.by_host:
+        if self._failures.by_host:
             self._report(f"nothing was restarted; to go on regardless: bft cluster restart {self._directory}")
         elif not variables:
             raise ConfigurationError("nothing was changed: run --previous in the checkout that you installed last")
@@ -121,7 +143,7 @@ class Installer:
 
     @property
     def _hosts(self) -> list[_Host]:
-        return [host for host in self._checked if host.name not in self.failures.by_host]
+        return [host for host in self._checked if host.name not in self._failures.by_host]
 
     @property
     def _is_overridden(self) -> bool:
@@ -136,7 +158,7 @@ class Installer:
             self._playbooks.run("python", {name: {} for name in bare})
             answers |= self._survey(bare)
         for name, answer in answers.items():
-            with self.failures.isolated(name):
+            with self._failures.isolated(name):
                 if isinstance(answer, BftError):
                     raise answer
                 plan.check_host(name, answer, clock_bound_s=self._cluster.config.parameters.clock_bound_ns / 1e9)
@@ -164,7 +186,7 @@ class Installer:
         silent = [each.replica.entry.client for each in host.placed if not each.replica.answers]
         links += [("this machine", each, probe.why_unreachable((each.host, each.port))) for each in silent]
         for source, address, error in links:
-            if error and address.host not in self.failures.by_host:
+            if error and address.host not in self._failures.by_host:
                 self._report(
                     f"warning: {source} cannot reach {address}: {plain(error.lower())}; open that port in the firewall"
                 )
@@ -179,7 +201,7 @@ class Installer:
     def _play(self, variables: dict[str, dict[str, object]]) -> None:
         for host in self._playbooks.run("install", variables):
             error = EnvironmentFailure(f"the playbook failed on {host}; Ansible's reason is above")
-            self.failures.by_host[host] = error
+            self._failures.by_host[host] = error
 
     def _releases_in_force(self) -> list[Release]:
         """Return the release in force, which a new host needs even if a successor is being installed.
@@ -198,7 +220,8 @@ class Installer:
         found = host.survey
         links = plan.links_to(environment, found, host.placed)
         releases = [] if service is None else self._releases_in_force()
-        if service is not None and (service.replaces or not found.has_service):
+        is_used = found.has_service and any(survey.KEY in each.digests for each in found.directories.values())
+        if service is not None and (service.replaces or not is_used):
             releases.append(service.release)
             links[SERVICE_LINK.name] = f"{RELEASES}/{service.release.digest}.zip"
         for release in releases:
@@ -263,7 +286,7 @@ class Installer:
         if members := [each.replica.entry.id for each in placed if not each.replica.is_joining]:
             self._bring_up(members)
         for unit in [each.unit for each in placed if each.replica.is_joining]:
-            with self.failures.isolated(unit.host):
+            with self._failures.isolated(unit.host):
                 unit.systemctl("start")
                 self._report(f"{unit.name} runs on {unit.host}, and takes part once the members have added it")
 

@@ -16,11 +16,14 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
-from bft.common.config import Address, ReplicaEntry
+from bft.common.config import Address, ClusterConfig, ReplicaEntry
 from bft.common.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure, Outdated
+from bft.ops.governance.first_start import Timing
 from bft.ops.machines.hosts import DIRECTORY_NAME, REPLICAS, Unit
+from bft.ops.status.health import judge
+from bft.ops.status.observation import Observation
 from bft.protocol.quorum import Quorums
 from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
 
@@ -163,10 +166,17 @@ def _place(replica: Replica, survey: Survey, directory: str) -> Placed:
     unit = Unit(host, replica.local.name)
     if _is_taken(survey.directories.get(unit.directory_name), replica):
         raise EnvironmentFailure(
-            f"{unit.directory} on {host} has another key or data, and is never overwritten; if that replica is being "
-            f"replaced, run `systemctl disable --now {unit.name}` there and move its files out of {REPLICAS}"
+            f"{unit.directory} on {host} has another key or data, and is never overwritten; after a restore, pass "
+            f"--instead-of; if that replica is being replaced, run `systemctl disable --now {unit.name}` there and "
+            f"move its files out of {REPLICAS}"
         )
     return Placed(replica, unit, Step.SEND)
+
+
+def units_with_key(replica: Replica, survey: Survey) -> list[Unit]:
+    """Return the units whose directories have the replica's certificate, even if they are incomplete."""
+    names = [name for name, there in survey.directories.items() if there.public_key == replica.entry.public_key]
+    return [Unit(replica.host, name) for name in names if re.match(DIRECTORY_NAME, name)]
 
 
 def _has_key_of(replica: Replica, there: Directory) -> bool:
@@ -212,10 +222,17 @@ def check_arrival(placed: Placed, survey: Survey) -> None:
             )
 
 
-def has_begun(executed: Sequence[int], *, begins: int, has_progress: bool) -> bool:
-    """Return whether a quorum has started, given each replica's claim about its last batch.
+def judge_first_start(config: ClusterConfig, seen: Sequence[Observation], *, is_joining: bool) -> Timing:
+    """Decide from the replicas' answers whether a replica that has its marker may still use it.
 
-    After that, a replica of the cluster gets no first-start marker, because the marker might come from an old copy of
-    the member's directory.  Without one, it joins as if it had lost its disk, which is always safe.
+    The marker may come from an old copy of the member's directory, so silence proves nothing.  Without a marker, the
+    replica joins as if it had lost its disk, which is always safe.
     """
-    return has_progress or Quorums.of(len(executed)).vouched(executed) > begins
+    quorums = Quorums.of(len(seen))
+    if is_joining:  # a replica in a later epoch does not answer, and one that refuses a new member has not admitted it
+        in_this_epoch = sum(o.reachable or o.denies_access for o in seen)
+        return Timing.IN_TIME if in_this_epoch >= quorums.quorum else Timing.UNKNOWN
+    has_executed = quorums.vouched([o.status.last_executed for o in seen]) > config.parameters.begins.seq
+    if config.epoch or has_executed or judge(seen, config.parameters).progress:
+        return Timing.TOO_LATE
+    return Timing.UNKNOWN

@@ -21,6 +21,7 @@ _SOFTWARE = Path("/opt/bft")
 _UNIT = Path("/etc/systemd/system/bft-replica@.service")
 _PYTHON_MINORS = range(11, 20)
 _DIAL_S = 3
+_NO_DATA = r"lost\+found|cluster\.epochs|discarded-.*"
 
 
 def _output(*command: str | Path) -> str:
@@ -63,7 +64,7 @@ def _directory(path: Path) -> dict[str, object]:
     return {
         "certificate": _text(path / "replica.crt"),
         "digests": {str(file.relative_to(path)): sha256_of(file) for file in hashed if file.is_file()},
-        "has_data": any(each.name not in ("lost+found", "cluster.epochs") for each in path.glob("data/*")),
+        "has_data": any(not re.fullmatch(_NO_DATA, each.name) for each in path.glob("data/*")),
         "has_owner": set(_output("find", "-H", path, "-printf", r"%u\n").split()) == {"bft"},
         "environment": "".join(re.findall(r"\A([^\0]+)/bin/python", _text(Path("/proc", pid, "cmdline")))),
         "is_running": pid != "0",

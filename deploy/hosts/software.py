@@ -11,15 +11,14 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bft.common.config.cluster import KEY_VALUE
-from bft.common.releases.release import Release
+from bft.common.releases.release import Release, find_release
 from bft.errors import ConfigurationError, EnvironmentFailure, ServiceError
-from bft.ops.directory import ClusterDirectory
+from bft.ops.directory import LIBRARIES, RESTORED_RELEASE, ClusterDirectory
 from bft.ops.progress import Report
 from bft.ops.releases import installed_release, release_with
 from bft.ops.status.releases import Approved
 
 CHECKOUT: Final = Path(__file__).resolve().parents[2]
-LIBRARIES: Final = "requirements.txt"  # in the member's directory
 
 
 def collect_packages(directory: Path, out: Path) -> str:
@@ -75,7 +74,8 @@ def choose_service(
         return Service(installed, replaces=True)
     known = [release_with(digest, cluster) for digest in digests]
     if approved is None:
-        known = [release_with(cluster.config.release, cluster), installed]
+        restored = find_release(service, cluster.directory / RESTORED_RELEASE)
+        known = [release_with(cluster.config.release, cluster), restored, installed]
     release = next(filter(None, known), None)
     if release is None or unapproved:
         which = f"the release {approved.in_force[:12]} of {service}" if approved and not unapproved else service

@@ -8,7 +8,6 @@ import json
 import re
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -18,8 +17,7 @@ from bft.common.config import Address
 from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
 from bft.ops.machines import ssh
-from bft.ops.machines.hosts import SUDO
-from bft_crypto.certificates import Certificate, InvalidCertificate
+from bft.ops.machines.hosts import SUDO, key_in
 from deploy.hosts import probe
 
 KEY: Final = "replica.key"
@@ -46,9 +44,7 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def public_key(self) -> bytes:
-        with suppress(InvalidCertificate):
-            return Certificate.from_pem(self.certificate.encode()).public_key.raw
-        return b""
+        return key_in(self.certificate)
 
 
 class Survey(msgspec.Struct, kw_only=True):

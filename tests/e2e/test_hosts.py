@@ -40,6 +40,12 @@ def follow(network: Network, heading: str, block: int = 0) -> str:
     return "".join(map(network.type, commands(heading, block)))
 
 
+def advised(output: str, after: str) -> list[str]:
+    """Return the commands that a line of the output suggests after these words."""
+    line = next(line for line in output.splitlines() if after in line)
+    return re.findall("`([^`]+)`", line.partition(after)[2])
+
+
 def as_root(network: Network, host: int, script: str) -> str:
     return network.type(f"ssh 10.0.0.{host} sudo sh -e << 'END'\n{script}\nEND")
 
@@ -115,7 +121,9 @@ def test_a_member_of_a_consortium_installs_and_controls_only_its_own_replica(net
     network.type("bft member init north --host 10.0.0.1 && bft member init south --host 10.0.0.254 --replicas 3")
     network.type("for each in north south; do bft cluster found $each */*.card --anyway; done")
     secrets = secrets_in(network.home / "north")
-    network.type("ANSIBLE_DIFF_ALWAYS=1 deploy/install.sh north -vvv > verbose.log || { tail -40 verbose.log; false; }")
+    network.type(
+        "ANSIBLE_DIFF_ALWAYS=1 deploy/install.sh north --new -vvv > verbose.log || { tail -40 verbose.log; false; }"
+    )
     network.output += (network.home / "verbose.log").read_text()
     assert_has_only_key(network, 1, 0, secrets)
     assert not list(network.home.glob("north/**/replica.key"))
@@ -128,6 +136,105 @@ def test_a_member_of_a_consortium_installs_and_controls_only_its_own_replica(net
         assert "was not installed" in network.type("bft cluster up north --replica 1", code=ExitCode.ENVIRONMENT)
     finally:
         stop(ProcessCluster(network.home / "south"))
+
+
+@pytest.mark.slow
+def test_a_new_member_is_admitted_by_following_the_messages_and_backs_up_from_its_host(network: Network) -> None:
+    network.boot(1)
+    network.type("for n in 0 1 2 3; do bft member init m$n --host 10.0.0.254 --base-port 710$n; done")
+    network.type("for each in m?; do bft cluster found $each m?/*.card; done")
+    try:
+        network.type("for each in m?; do bft cluster up $each --timeout 120; done")
+        network.type("bft member init centre --host 10.0.0.1")
+        install = advised(network.type("bft member join centre m0/cluster.toml"), "install it with")[0]
+        shutil.copytree(network.home / "centre", network.home / "old-copy")
+        network.type(install)
+        admitting = network.start("bft member admit centre/centre.card --cluster m0")
+        await_line(admitting, "waiting for the approvals")
+        network.type("for each in m1 m2; do echo y | bft approve --cluster $each; done")
+        output, _ = admitting.communicate()
+        assert admitting.returncode == 0, output
+        network.type("bft kv put centre/price 7 --cluster centre")
+        healthy(network, "centre")
+        assert "votes again" in network.type("bft cluster restart centre --timeout 120")
+        assert "from the files of replica 4" in network.type("bft backup centre --fresh --out centre.backup")
+        network.type("bft backup verify centre.backup --cluster centre")
+    finally:
+        for number in range(4):
+            stop(ProcessCluster(network.home / f"m{number}"))
+
+    network.type("deploy/install.sh centre --uninstall --delete-data")
+    assert "may be an old copy" in network.type("deploy/install.sh old-copy", code=ExitCode.UNAVAILABLE)
+    assert not list(network.disk(1).glob("var/lib/bft/*"))
+
+
+@pytest.mark.slow
+def test_a_divergence_damage_and_a_lost_quorum_are_repaired_by_following_the_advice(network: Network) -> None:
+    code = ShopCode(network.home / "code")
+    network.environment["BFT_RELEASE_PATH"] = str(code.directory)
+
+    def write_release(refund: str) -> None:
+        code.install(refund=refund)
+        with (code.directory / "shop.py").open("a") as source:
+            source.write("\nimport idna\n")
+
+    write_release(refund="self.refunded.put(ctx, item, os.getpid() + hash(item) % 1000)")
+    init, install, _ = commands("Four machines")
+    network.type(f"{init} --service {SERVICE}")
+    offer_wheels("idna==3.10")
+    (network.home / "prod/requirements.txt").write_text("idna==3.10")
+    network.boot(*HOSTS)
+    as_root(network, 1, "mkdir -p /srv/disk /var/lib/bft/replica-0/data; mount --bind /srv/disk /var/lib/bft/*/data")
+    network.type(install)
+    pids = healthy(network)
+
+    network.type("bft call refund item=vase --cluster prod")
+    install_fix, resume = advised(network.type("bft doctor prod", code=ExitCode.DIVERGED), "fix the code")
+    write_release(refund="pass")
+    assert f"`{install_fix}`" in network.type(resume, code=ExitCode.SERVICE)
+    status = json.loads(network.type("bft cluster status prod --json", code=ExitCode.DIVERGED))
+    assert [each["pid"] for each in status["replicas"]] == pids
+    network.type(install_fix)
+    assert "the cluster has resumed" in network.type(resume)
+    assert network.type("bft call sell item=vase --cluster prod").strip() == "100"
+    network.type(advised(network.type("bft doctor prod"), "overridden the approval")[0])
+
+    network.type("bft cluster down prod --replica 1")
+    as_root(network, 2, "for base in /var/lib/bft/*/data/base-*; do echo damage > $base; done")
+    network.type("bft cluster up prod", code=ExitCode.DATA_DIRECTORY)
+    repair, _, start, *_ = advised(network.type("bft doctor prod"), "on 10.0.0.2 stopped")
+    network.type(f"{repair} && {start}")
+    healthy(network)
+
+    assert network.type("bft call sell item=vase --cluster prod").strip() == "200"
+    for host in (3, 4):
+        network.wipe(host)
+    network.boot(3, 4)
+    shutil.rmtree(code.directory)  # only the hosts have the code now
+    shutil.rmtree(network.home / "prod/releases")
+    back_up, restore, install = commands("A lost quorum")
+    assert advised(network.type("bft doctor prod", code=ExitCode.UNAVAILABLE), "gone for good") == [back_up]
+    network.type(back_up)
+    assert advised(network.type(restore), "install it with")[0] == install
+    network.type(install)
+    assert network.type("bft call sell item=vase --cluster prod-2").strip() == "300"
+    pids = healthy(network, "prod-2")
+    assert "replica" not in network.type("bft doctor prod-2").partition("\n")[2].replace("replicas", "")
+    as_root(network, 1, "/opt/bft/current/bin/bft backup /var/lib/bft/*/data/discarded-prod-* --out /var/tmp/old")
+
+    network.type("bft cluster down prod", code=ExitCode.ENVIRONMENT)
+    network.type("deploy/install.sh prod --uninstall --delete-data")
+    assert healthy(network, "prod-2") == pids
+
+    (uninstall,) = commands("Uninstall")
+    uninstall = uninstall.replace("prod", "prod-2")
+    network.type(uninstall)
+    assert not any((network.disk(host) / "opt/bft").exists() for host in HOSTS)
+    network.type("deploy/install.sh prod-2")
+    assert network.type("bft call sell item=vase --cluster prod-2").strip() == "400"
+    network.type(f"{uninstall} --delete-data")
+    for host in HOSTS:
+        assert not as_root(network, host, "find /var/lib/bft /opt -type f; find /etc/systemd -name 'bft*@?.service'")
 
 
 @pytest.mark.slow
@@ -178,11 +285,11 @@ def test_a_cluster_of_the_old_release_is_upgraded_and_rolled_back_without_a_fail
     checkout = network.home / "old"
     unpack_old_sources(checkout)
     offer_wheels((checkout / "deploy/requirements.lock").read_text())
-    init, install, _ = commands("Four machines")
+    init = commands("Four machines")[0]
     old_path = f"PATH={old_release().script.parent}:$PATH"
     network.type(f"{old_path} {init}")
     set_execution(network.home / "prod", SWITCHED_EXECUTION)
-    network.type(f"{old_path} old/{install}")
+    network.type(f"{old_path} old/{INSTALL}")
     assert running_versions(network) == {OLD_VERSION}
 
     with beside_a_writer(network):
@@ -202,14 +309,15 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
 
     network.boot(1)
     as_root(network, 1, "systemd-run --unit squatter --socket-property ListenStream=7101 true")
-    output = network.type(INSTALL, code=ExitCode.ENVIRONMENT)
+    output = network.type(f"{INSTALL} --new", code=ExitCode.ENVIRONMENT)
     assert "10.0.0.1 cannot listen on 10.0.0.1:7101: address already in use" in output
     as_root(network, 1, "systemctl stop squatter.socket")
+    assert "pass --new" in network.type(INSTALL, code=ExitCode.ENVIRONMENT)  # the code is that of the missing host
     for moment in ("replica-1/replica.key.arriving", "replica 0 has arrived"):
-        interrupted = network.start(INSTALL)
+        interrupted = network.start(f"{INSTALL} --new")
         await_line(interrupted, moment)
         kill(interrupted)
-    assert "could not reach 10.0.0.2" in network.type(INSTALL, code=ExitCode.ENVIRONMENT)
+    assert "could not reach 10.0.0.2" in network.type(f"{INSTALL} --new", code=ExitCode.ENVIRONMENT)
     assert [key.parent.name for key in network.home.glob("prod/**/replica.key")] == ["replica-3"]
     network.type("bft call sell item=vase --cluster prod")
     network.boot(2)
@@ -251,6 +359,7 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
     assert (network.disk(1) / "opt/bft/current").readlink() == selected
 
     as_root(network, 2, "echo 'colour = 1' >> /var/lib/bft/replica-3/replica.toml")
+    assert "colour" in network.type("BFT_RELEASE_PATH= bft cluster restart prod", code=ExitCode.ENVIRONMENT)
     network.type("bft cluster down prod --replica 3 --grace 0")
     assert "colour" in network.type("bft cluster up prod", code=ExitCode.CONFIGURATION)
 
@@ -263,7 +372,7 @@ def test_neither_systemd_nor_a_client_notices_a_switch_of_releases(network: Netw
     network.environment["BFT_RELEASE_PATH"] = str(source.parent)
     network.type(f"bft cluster init prod --service {till.SERVICE} --host=10.0.0.{{1,1,1,1}}")
     network.boot(1)
-    network.type(INSTALL)
+    network.type(f"{INSTALL} --new")
     source.write_text(f"{till.SOURCE}# Reviewed.\n")
     network.type(f"{INSTALL} --unapproved")  # before the approval, so that no restart of the primary hides the switch
     as_root(network, 1, "systemctl restart 'bft-replica@*'")

@@ -19,9 +19,10 @@ import pytest
 
 from bft import sync
 from bft.errors import ExitCode
+from bft.execution.state.blocks import Blocks
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from bft.replica.storage.data_copy import saved_seq
+from bft.replica.storage.data_copy import copy_state
 from bft.replica.storage.first_start import Marker
 from tests.e2e.harness import ProcessCluster, kill, make, wait_until
 from tests.golden.clusters import finding_service_in, unpack
@@ -166,7 +167,7 @@ def test_a_wiped_replica_can_restart_before_it_has_fetched_a_state(library):
         launcher.start(library.replica(3))
         wait_until(lambda: library.status()["replicas"][3]["reachable"])
         kill(library, 3)
-    assert saved_seq(library.replica(3) / "data") == 0
+    assert copy_state(library.replica(3) / "data", Blocks()) is None
 
 
 @pytest.mark.e2e

@@ -22,6 +22,7 @@ from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.governance.upgrade import next_versions
 from bft.ops.journal.reach import journal_notes, lagging_archives
 from bft.ops.moved_replicas import address_notes
+from bft.ops.status.advice import advice_for
 from bft.ops.status.divergence import explain_divergence, own_traces
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.health import Verdict, judge_with_markers
@@ -32,6 +33,7 @@ from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes, thro
 from bft.ops.status.versions import NotYet, older_bft_advice
 from bft.protocol import messagepack
 from bft.protocol.quorum import Quorums
+from bft.protocol.voting import Obstacle
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
@@ -56,7 +58,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     # the stable checkpoint.
     if verdict.found(Kind.STATES_DIFFER) or (differences and _divergence(cluster, observations, after=stable)):
         verdict = replace(verdict, is_diverged=True, summary=f"has replicas whose states differ; it {verdict.summary}")
-    silences = explain_silence(cluster, [o.id for o in observations if not o.reachable])
+    silences = explain_silence(cluster, [o for o in observations if not o.reachable])
     clones, clone_notes = find_clones(answers(observations), quorums)
     findings = [
         *clones,
@@ -78,6 +80,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     notes += slow_primary_notes(answers(observations), verdict.primary, quorums)
     notes += throttling_notes(answers(observations), verdict.primary, quorums)
     notes += clone_notes
+    notes += _last_resort(cluster, observations, quorums)
     notes += address_notes(cluster.directory, cluster.config)
     notes += migration_notes(service_report(observations, quorums))
     return replace(verdict, findings=tuple(dict.fromkeys(findings))), notes
@@ -95,7 +98,7 @@ def _still_useful(findings: Sequence[Finding], silences: Sequence[Finding]) -> I
 
 def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation], quorums: Quorums) -> list[str]:
     """Return a note about the next step of an unfinished upgrade, which is easily forgotten."""
-    if advice := older_bft_advice(cluster.directory, observations, quorums):
+    if advice := older_bft_advice(advice_for(cluster), observations, quorums):
         return [advice]
     approved = approved_releases(observations, quorums)
     if approved is not None and approved.successors:  # a finding says what is left to do
@@ -107,6 +110,16 @@ def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation
     if wanted is None:
         return []
     return [f"the replicas support version {wanted}; run `bft cluster upgrade` to switch to it"]
+
+
+def _last_resort(cluster: ClusterDirectory, observations: Sequence[Observation], quorums: Quorums) -> list[str]:
+    """Name the runbook for a cluster that may have lost its quorum for good."""
+    with_data = [o for o in observations if o.reachable and o.status.obstacle is not Obstacle.AMNESIA]
+    if len(with_data) >= quorums.quorum or cluster.is_in_pods:
+        return []
+    command = f"bft backup {quote(str(cluster.directory))} --from-disks --out saved"
+    runbook = "A lost quorum" if cluster.is_on_hosts else "More than f disks are lost"
+    return [f'if a quorum is gone for good, run `{command}`, and restore that as under "{runbook}" in the manual']
 
 
 def _raised_timeouts(observations: Sequence[Observation]) -> list[str]:
@@ -221,4 +234,6 @@ def _divergence(cluster: ClusterDirectory, observations: Sequence[Observation], 
     except BftError:
         return []
     answering = [o.id for o in observations if o.reachable]
-    return asyncio.run(explain_divergence(cluster.config, identity, answering, after=after, own=own_traces(cluster)))
+    own = own_traces(cluster)
+    advice = advice_for(cluster)
+    return asyncio.run(explain_divergence(cluster.config, identity, answering, after=after, own=own, advice=advice))

@@ -1,22 +1,29 @@
-"""Explains why a local replica does not answer, by inspecting its process, its log and its data directory."""
+"""Explains why a replica does not answer, by inspecting its process or unit, its log and its data directory."""
 
 import json
 import os
 import re
 import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
 from bft.common.config import load_replica
+from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import plain
-from bft.errors import BftError
+from bft.errors import BftError, EnvironmentFailure
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import launcher
-from bft.ops.machines.hosts import load_directories
-from bft.ops.running.lifecycle import last_message
+from bft.ops.machines.hosts import units_of
+from bft.ops.running.lifecycle import ReplicaStopped, last_message
+from bft.ops.running.units import Units
+from bft.ops.status.advice import advice_for
 from bft.ops.status.finding import Finding, Kind
+from bft.ops.status.observation import Observation
 from bft.replica.service_watch import CORRECT_FIRST, STACK_SIGNAL, LastActivity, last_activity, place_in
 from bft.replica.storage.snapshot import DAMAGE_REPORT
 
@@ -39,13 +46,15 @@ _STACK_LINES: Final = 110
 _LOOK_S: Final = 0.3
 
 
-def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[Finding]:
-    """Return a finding and a remedy for each of the given replicas that belong to this directory."""
+def explain_silence(cluster: ClusterDirectory, silent: Sequence[Observation]) -> list[Finding]:
+    """Return a finding and a remedy for each of the silent replicas that belong to this directory."""
+    replicas = [o.id for o in silent]
     if cluster.is_in_pods:
         return [_POD_SILENT] if any(cluster.replica(replica).is_dir() for replica in replicas) else []
     if cluster.is_on_hosts:
-        own = load_directories(cluster.directory)
-        return [_on_host(cluster, replica) for replica in replicas if cluster.config.replica_keys[replica] in own]
+        own = units_of(cluster.directory, cluster.config)
+        with ThreadPoolExecutor(max_workers=32) as pool:
+            return list(pool.map(partial(_on_host, cluster), [o for o in silent if o.id in own]))
     local = {replica: _data_of(cluster.replica(replica)) for replica in replicas if replica in cluster.local}
     activities = {replica: last_activity(data) for replica, data in local.items()}
     return [
@@ -54,10 +63,22 @@ def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[Find
     ]
 
 
-def _on_host(cluster: ClusterDirectory, replica: int) -> Finding:
+def _on_host(cluster: ClusterDirectory, silent: Observation) -> Finding:
+    replica = silent.id
     which = f"{quote(str(cluster.directory))} --replica {replica}"
-    remedy = f"read its log with `bft cluster logs {which}`, and start it with `bft cluster up {which}`"
-    return Finding(Kind.UNREACHABLE, replica, f"replica {replica} is installed on another machine", remedy)
+    remedy = f"read its log with `bft cluster logs {which}`"
+    try:
+        kind = Kind.UNREACHABLE
+        text = f"replica {replica} is silent: {Units(cluster).why_not_back(silent)}"
+    except EnvironmentFailure as error:
+        return Finding(Kind.UNREACHABLE, replica, f"replica {replica} could not be examined: {error}")
+    except ReplicaStopped as error:
+        kind = Kind.STOPPED
+        text = str(error)
+        remedy += f", and start it with `bft cluster up {which}`"
+    if cluster.config.service != KEY_VALUE:
+        remedy += f"; if the service crashes or hangs, change it to refuse that request, {advice_for(cluster).override}"
+    return Finding(kind, replica, text, remedy)
 
 
 def _data_of(directory: Path) -> Path:

@@ -14,6 +14,7 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
+from bft.ops.status.advice import advice_for
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import approved_code, approved_releases
 from bft.ops.status.versions import (
@@ -54,7 +55,7 @@ def upgrade_cluster(
         report(f"note: no replica runs the code that is installed here ({digest[:12]}); start it with `{restart}`")
     wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
-        if advice := older_bft_advice(cluster.directory, observations, quorums):
+        if advice := older_bft_advice(advice_for(cluster), observations, quorums):
             raise NotYet(f"nothing was changed: {advice}")
         report("nothing to do: the replicas support no newer version")
     while wanted is not None:
@@ -71,7 +72,7 @@ def upgrade_cluster(
         report(f"{switched} replicas that answer now use version {wanted.versions}{with_code}")
         is_bound = approved_releases(observations, quorums) is not None  # further steps then need a release
         wanted = None if is_bound else next_upgrade(observations, quorums, without=without)
-    if advice := older_bft_advice(cluster.directory, observations, quorums):  # only the service was upgraded
+    if advice := older_bft_advice(advice_for(cluster), observations, quorums):  # only the service was upgraded
         report(f"note: {advice}")
     for o in observations:
         if not o.reachable:

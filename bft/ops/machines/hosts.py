@@ -6,22 +6,27 @@ when the cluster renumbers the replica.  The machine is the one at the replica's
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
 import tomli_w
 
+from bft.common.config import ClusterConfig
 from bft.common.config.table import read_toml
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.ops.machines import ssh
 from bft_crypto import files
+from bft_crypto.certificates import Certificate, InvalidCertificate
 
 FILE_NAME: Final = "hosts.toml"
 REPLICAS: Final = PurePosixPath("/var/lib/bft")  # this and the next two are also in the unit
 CURRENT: Final = PurePosixPath("/opt/bft/current")
 USER: Final = "bft"
 SUDO: Final = ("sudo", "--non-interactive")
+AS_USER: Final = (*SUDO, f"--user={USER}")
+BFT: Final = str(CURRENT / "bin" / "bft")
 DIRECTORY_NAME: Final = r"\Areplica-[a-z0-9-]{1,64}\Z"
 _HEADER: Final = "# Written by install.sh: the directory of each replica on its host, by public key.\n"
 
@@ -84,6 +89,20 @@ class Unit(NamedTuple):
     def directory(self) -> PurePosixPath:
         return REPLICAS / self.directory_name
 
+    def require_key(self, key: bytes) -> None:
+        """Check that the unit still is the replica with this key.  After a restore, another one has its name."""
+        script = '[ ! -e "$1" ] || cat "$1"'
+        found = key_in(ssh.run(self.host, [*SUDO, "sh", "-c", script, "sh", str(self.directory / "replica.crt")]))
+        if not found:
+            raise EnvironmentFailure(
+                f"{self.host} has no replica in {self.directory}; run install.sh, which says what is missing"
+            )
+        if found != key:
+            raise EnvironmentFailure(
+                f"{self.name} on {self.host} was left alone, because it has another key; if you have restored the "
+                "cluster there, use the new cluster's directory"
+            )
+
     def state(self) -> UnitState:
         wanted = ",".join(UnitState.__struct_encode_fields__)
         values = dict(re.findall(r"^(\w+)=(.*)$", self.systemctl("show", f"--property={wanted}"), re.MULTILINE))
@@ -101,9 +120,22 @@ class Unit(NamedTuple):
 
     def bft_replica(self, command: str, *arguments: str) -> None:
         """Run a subcommand of `bft replica` on the replica's directory."""
-        bft = str(CURRENT / "bin" / "bft")
-        ssh.run(self.host, [*SUDO, f"--user={USER}", bft, "replica", command, str(self.directory), *arguments])
+        ssh.run(self.host, [*AS_USER, BFT, "replica", command, str(self.directory), *arguments])
 
     def journalctl(self, lines: int, *more: str) -> list[str]:
         """Return the remote command that prints the last lines that the replica has logged."""
         return [*SUDO, "journalctl", "--quiet", "--output=cat", f"--lines={lines}", f"_SYSTEMD_UNIT={self.name}", *more]
+
+
+def units_of(directory: Path, config: ClusterConfig) -> dict[int, Unit]:
+    """Return the units that were installed from a member's directory, by replica.  Call `require_key` before use."""
+    names = load_directories(directory)
+    own = [entry for entry in config.located if entry.public_key in names]
+    return {entry.id: Unit(entry.peer.host, names[entry.public_key]) for entry in own}
+
+
+def key_in(certificate: str) -> bytes:
+    """Return the public key of a PEM certificate that a host has sent, or b"" if it is not one."""
+    with suppress(InvalidCertificate):
+        return Certificate.from_pem(certificate.encode()).public_key.raw
+    return b""

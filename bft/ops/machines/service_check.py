@@ -1,10 +1,12 @@
-"""The command with which a host checks that an installation of bft can load the releases of the service."""
+"""Asks a host which release of the service it has, and whether an installation of bft can load its releases."""
 
+import re
 from collections.abc import Sequence
 from pathlib import PurePosixPath
 from typing import Final
 
-from bft.ops.machines.hosts import CURRENT, USER
+from bft.ops.machines import ssh
+from bft.ops.machines.hosts import AS_USER, BFT, CURRENT
 
 SERVICE_LINK: Final = CURRENT.with_name("service.zip")  # this and the next are also in the unit
 RELEASES: Final = CURRENT.with_name("releases")
@@ -41,7 +43,13 @@ def check_command(
     release: str = str(SERVICE_LINK),
     overriding: bool = False,
 ) -> list[str]:
-    """Return the command, for root, that loads `release` and all that the replicas in `directories` still need."""
-    as_replica = ["runuser", f"--user={USER}", "--", "env", f"BFT_RELEASE_PATH={release}:{RELEASES}"]
+    """Return the command that loads `release` and all that the replicas in `directories` still need."""
+    as_replica = [*AS_USER, "env", f"BFT_RELEASE_PATH={release}:{RELEASES}"]
     options = ["--override"] if overriding else []
     return [*as_replica, "sh", "-ec", _SCRIPT, "sh", environment, service, *options, *map(str, directories)]
+
+
+def selected_release(host: str, service: str) -> str:
+    """Return the digest of the release with which the host's replicas start.  Raises EnvironmentFailure."""
+    output = ssh.run(host, [*AS_USER, BFT, "release", service, "--from", str(SERVICE_LINK)])
+    return "".join(re.findall(r"^digest ([0-9a-f]{40})$", output, re.MULTILINE)[-1:])

@@ -51,27 +51,28 @@ def failure(host: str, words: Sequence[str], code: int, output: str) -> Environm
 
 
 @contextmanager
-def started(host: str, words: Sequence[str]) -> Iterator[tuple["subprocess.Popen[bytes]", IO[bytes]]]:
+def started(
+    host: str, words: Sequence[str], *, timeout_s: float = threading.TIMEOUT_MAX
+) -> Iterator[tuple["subprocess.Popen[bytes]", IO[bytes]]]:
     """Start a command on a host.  Yield the local process, and its output including errors, and then end it."""
     with subprocess.Popen(  # noqa: S603 - the words are quoted
         command(host, words), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     ) as process:
+        timer = threading.Timer(timeout_s, process.kill)
+        timer.daemon = True
+        timer.start()
         try:
             yield process, cast("IO[bytes]", process.stdout)
         finally:
+            timer.cancel()
             process.kill()
 
 
 def run(host: str, words: Sequence[str], *, timeout_s: float = 60.0) -> str:
     """Run a command on a host, and return its output including errors, unescaped.  Raises EnvironmentFailure."""
-    with started(host, words) as (process, output):
-        timer = threading.Timer(timeout_s, process.kill)
-        timer.start()
-        try:
-            text = output.read(_OUTPUT_BYTES_MAX).decode(errors="replace")
-            code = process.wait()
-        finally:
-            timer.cancel()
+    with started(host, words, timeout_s=timeout_s) as (process, output):
+        text = output.read(_OUTPUT_BYTES_MAX).decode(errors="replace")
+        code = process.wait()
     if code < 0:
         raise failure(host, words, code, f"it did not finish within {timeout_s:g} s")
     if code:

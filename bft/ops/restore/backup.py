@@ -20,6 +20,7 @@ from bft.common.config.cards import Card
 from bft.common.proofs.epochs import Epochs, certificate_in, known_epochs
 from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import (
+    BftError,
     ConfigurationError,
     DataDirectoryError,
     EnvironmentFailure,
@@ -27,6 +28,7 @@ from bft.errors import (
     InvalidArgument,
     NoQuorum,
     Timeout,
+    VerificationFailed,
 )
 from bft.execution.governance.ports import RevokedCertificates
 from bft.execution.governance.revocations import Revocations
@@ -34,11 +36,12 @@ from bft.execution.state.blocks import Blocks
 from bft.execution.state.remnants import Remnants
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.checkpoints import reach_checkpoint
-from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
+from bft.ops.directory import CA_DIRECTORY, ClusterDirectory, local_epochs
 from bft.ops.founding import new_cluster
 from bft.ops.founding.certificates import unusable_is_misconfigured
 from bft.ops.founding.new_cluster import Genesis, Terms
 from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
+from bft.ops.free_space import require_space, state_bytes
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.reexecution import Reexecution
@@ -46,12 +49,15 @@ from bft.ops.journal.release_choice import Code
 from bft.ops.journal.replay import MissingBatches, trying_early_starts
 from bft.ops.journal.restored_state import Inputs, first_state, lists_in, revocations_after
 from bft.ops.journal.selection import Moment, last_before
+from bft.ops.machines.hosts import units_of
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.restore.backup_replay import BackedUpState, replay
+from bft.ops.restore.from_hosts import download_backup
+from bft.ops.status.observation import observe, open_present
 from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
 from bft.replica.storage import backup as files
 from bft.replica.storage.block_file import scratch_blocks
-from bft.replica.storage.data_copy import copy_state, copy_wal, later_batches, saved_seq
+from bft.replica.storage.data_copy import copy_state, copy_wal, later_batches
 from bft.replica.storage.scratch import scratch_directory
 from bft.replica.storage.snapshot import STATE, decode_head, seq_in
 from bft.replica.storage.wal_format import Identity
@@ -62,6 +68,7 @@ from bft_crypto.files import replace as replace_file
 _CLOCKS_APART_NS: Final = 3600 * 10**9
 _SAVE_S: Final = 60.0  # how long a fresh backup waits for the member's own replica to save the checkpoint
 _POLL_S: Final = 0.5
+_COPIES: Final = 2  # of the state: a temporary one, and the backup
 
 
 class SavedBackup(NamedTuple):
@@ -99,6 +106,8 @@ def take_backup(
             "`bft ca issue DIR NAME --admin`"
         )
     _require_new(out)
+    cluster = open_present(directory, identity)
+    require_space(out.absolute().parent, _COPIES * state_bytes(observe(cluster)))
     due = 0
     try:
         if fresh:
@@ -112,31 +121,77 @@ def take_backup(
                 if epochs is earlier:  # otherwise the members changed during the backup
                     raise
     except (NoQuorum, Timeout, NotAuthorised) as error:
-        own = [path for key, path in replicas_by_key(directory).items() if key in epochs.current.replica_keys]
+        own = _own_replicas(cluster)
         if own and isinstance(error, NoRight):
-            source = _replica_that_saved(due, own)
-            note = f"{error}; backing up from {source} instead"
+            source = _replica_that_saved(cluster, due, own)
+            note = f"{error}; backing up from the files of replica {source} instead"
             if not fresh:
                 note += ", so the backup is only as recent as that replica"
             report(note)
-            return back_up_replica(source, out)
-        replica = quote(str(min(directory.glob("replica-*"), default=directory / "replica-N")))
-        advice = f"a replica's operator can run `bft backup {replica} --out FILE` without permission or a quorum"
-        error.args = (f"{error}; {advice}",)
+            return _back_up_own(cluster, source, out, report)
+        command = f"{quote(str(directory))} --from-disks --out FOLDER" if own else "REPLICA_DIRECTORY --out FILE"
+        error.args = (f"{error}; a replica's operator can run `bft backup {command}` without permission or a quorum",)
         raise
 
 
-def _replica_that_saved(checkpoint: Seq, replicas: Sequence[Path]) -> Path:
+def back_up_from_disks(cluster: ClusterDirectory, folder: Path, report: Report = ignore) -> dict[Path, SavedBackup]:
+    """Back up the files of each of the member's replicas, here or on its host, into a new folder.
+
+    A replica that fails is only reported.  Raises BftError if all of them do.
+    """
+    _require_new(folder)
+    own = _own_replicas(cluster)
+    if not own:
+        raise EnvironmentFailure(
+            f"no replica runs from {cluster.directory} or was installed from it; run `bft backup REPLICA_DIRECTORY "
+            "--out FILE` on a replica's machine or in its pod"
+        )
+    folder.mkdir(mode=0o700)
+    saved = {}
+    for replica in own:
+        out = folder / f"replica-{replica}.backup"
+        try:
+            saved[out] = _back_up_own(cluster, replica, out, report)
+        except BftError as error:
+            report(f"warning: replica {replica}: {error}")
+    if not any(folder.iterdir()):
+        folder.rmdir()
+        raise EnvironmentFailure("no replica has provided a backup; the reasons are above")
+    return saved
+
+
+def _own_replicas(cluster: ClusterDirectory) -> list[int]:
+    return cluster.local or list(units_of(cluster.directory, cluster.config))
+
+
+def _back_up_own(cluster: ClusterDirectory, replica: int, out: Path, report: Report) -> SavedBackup:
+    if replica in cluster.local:
+        return back_up_replica(cluster.replica(replica), out)
+    unit = units_of(cluster.directory, cluster.config)[replica]
+    unit.require_key(cluster.config.replica_keys[replica])
+    with scratch_directory(out.absolute().parent) as scratch:
+        file = download_backup(cluster, unit, scratch, report)
+        try:
+            found = files.verify(file, local_epochs(cluster.directory))
+        except VerificationFailed as error:
+            raise VerificationFailed(f"{unit.host} has sent an invalid backup: {error}") from error
+        files.publish(file, out)
+    return SavedBackup(
+        found.config.cluster, found.certificate.seq, found.root or b"", out.stat().st_size, len(found.batches)
+    )
+
+
+def _replica_that_saved(cluster: ClusterDirectory, checkpoint: Seq, replicas: Sequence[int]) -> int:
     """Wait until one of the replicas has saved the checkpoint or a later one, and return it.  Raises BftError."""
     until = time.monotonic() + _SAVE_S
     while True:
-        for replica in sorted(replicas):
-            if not checkpoint or saved_seq(load_replica(replica).data) >= checkpoint:
-                return replica
+        latest = max(observe(cluster, replicas), key=lambda o: (o.reachable, o.status.snapshot_seq))
+        if latest.status.snapshot_seq >= checkpoint:
+            return latest.id
         if time.monotonic() > until:
             raise NoQuorum(
-                f"without the right to read all keys, a fresh backup is taken from {min(replicas)}, which did not save "
-                f"checkpoint {checkpoint} within {_SAVE_S:g} s: start that replica, let it catch up, and try again"
+                f"without the right to read all keys, a fresh backup is taken from replica {latest.id}, which did not "
+                f"save checkpoint {checkpoint} within {_SAVE_S:g} s: start that replica, let it catch up, and try again"
             )
         time.sleep(_POLL_S)
 

@@ -22,8 +22,9 @@ from bft.ops.machines import launcher
 from bft.ops.progress import Report, ignore
 from bft.ops.running.lifecycle import NotReady, check_alive, check_settings, start
 from bft.ops.running.repair import accept_results
-from bft.ops.running.rolling_restart import override_all, release_to_override
+from bft.ops.running.rolling_restart import override_all, release_to_override, require_execution
 from bft.ops.running.units import Units
+from bft.ops.status.advice import advice_for
 from bft.ops.status.observation import check_certificate, observe
 from bft.protocol.quorum import Quorums
 from bft_crypto.certificates import Role
@@ -54,9 +55,12 @@ def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Re
         accept_results(cluster.replica(replica))
     launches = {replica: start(cluster, replica) for replica in replicas}
     until = time.monotonic() + timeout_s
-    while not all(o.reachable for o in observe(cluster, replicas)) and time.monotonic() < until:
+    while silent := [o.id for o in observe(cluster, replicas) if not o.reachable]:
         for replica, launch in launches.items():
             check_alive(cluster, replica, launch)
+        if time.monotonic() > until:
+            text = f"replica {silent[0]} does not answer after {timeout_s:g} s; run `bft doctor` for details"
+            raise NotReady(text, log_tail=())
         time.sleep(_POLL_S)
     for replica in replicas:
         report(f"replica {replica} has re-executed the batches since its last checkpoint with the installed code")
@@ -70,7 +74,7 @@ def resume(
     timeout_s: float,
     report: Report = ignore,
 ) -> None:
-    """Resume a halted cluster and wait until it has a stable checkpoint again.  Raises NotReady or another BftError."""
+    """Resume a halted cluster, and wait until it has executed a new request.  Raises NotReady or another BftError."""
     who = load_identity(identity_directory(cluster.directory, identity))
     parameters = cluster.config.parameters
     if who.subject.role is not Role.ADMIN:
@@ -91,13 +95,14 @@ def resume(
         is_split = len(answering) < quorums.quorum or len(states) > len({seq for seq, _ in states})
         reached = quorums.vouched([o.status.last_executed for o in observations])
         if reached < stable + parameters.checkpoint_interval and (agreeing >= quorums.quorum or not is_split):
+            require_execution(cluster, timeout_s=timeout_s, report=report)
             outcome = "has resumed" if was_restarted or reported else "is not halted"
             report(f"the cluster {outcome}: checkpoint {stable} is stable")
             return
         if agreeing < quorums.quorum:
             waiting = (
                 f"{agreeing} of {quorums.n} replicas have the same state, but {quorums.quorum} are required; every "
-                "member must install the corrected service and restart with `bft cluster resume --accept-results`"
+                f"member must get the corrected service, {advice_for(cluster).resume}"
             )
         elif time.monotonic() < began + _WAIT_MAX_S:
             waiting = reported

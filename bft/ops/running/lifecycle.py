@@ -19,6 +19,7 @@ from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
 from bft.ops.machines import launcher
 from bft.ops.machines.placement import refuse_if_in_pods
 from bft.ops.progress import Report, ignore
+from bft.ops.status.advice import advice_for
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, fetch_json, observe
 from bft.ops.status.releases import (
@@ -154,7 +155,7 @@ def check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> 
     approved = approved_releases([o for o in everyone if o.reachable and not is_idle_for_release(o)], quorums)
     if not any(is_stranded(o, approved) for o in idle):
         return True
-    finding = next(release_findings(idle, quorums))
+    finding = next(release_findings(idle, quorums, advice_for(cluster)))
     raise ServiceError(f"the replicas are running, but {finding}")
 
 

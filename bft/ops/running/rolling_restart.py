@@ -7,9 +7,10 @@ from contextlib import suppress
 from shlex import quote
 from typing import Final
 
+from bft.client import connect
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.releases.release import Release
-from bft.errors import BftError, ServiceError
+from bft.errors import BftError, NoQuorum, ServiceError, Timeout
 from bft.ops.checkpoints import reach_checkpoint
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report, ignore
@@ -20,6 +21,7 @@ from bft.ops.running.lifecycle import (
     shut_down,
 )
 from bft.ops.running.supervisor import Processes, Supervisor
+from bft.ops.status.advice import advice_for
 from bft.ops.status.divergence import find_dissent, own_traces
 from bft.ops.status.finding import Kind, listed
 from bft.ops.status.health import Verdict, judge
@@ -199,7 +201,8 @@ class RollingRestart:
                 "restart"
             )
         if is_stranded(own, approved):
-            raise ServiceError(f"restart aborted: {next(release_findings([own], self._quorums))}")
+            finding = next(release_findings([own], self._quorums, advice_for(self._cluster)))
+            raise ServiceError(f"restart aborted: {finding}")
 
     def _compare_results(
         self, restarted: list[int], earlier: Sequence[Observation], now: Sequence[Observation]
@@ -257,8 +260,29 @@ def restart_together(
     shut_down(cluster, only, grace_s=grace_s)
     if unapproved is not None:
         override_all(cluster, replicas, unapproved, earlier, report)
-    bring_up(cluster, only, timeout_s=timeout_s, report=report)
+    if bring_up(cluster, only, timeout_s=timeout_s, report=report):
+        require_execution(cluster, timeout_s=timeout_s, report=report)
     _warn_of_patch(earlier, observe(cluster), report)
+
+
+def require_execution(cluster: ClusterDirectory, *, timeout_s: float, report: Report) -> None:
+    """Raise NotReady unless the cluster executes a new request.  The replicas' statuses only suggest that it would."""
+
+    async def execute() -> None:
+        identity = administrator_of(cluster).directory
+        async with connect(cluster.directory, identity=identity, timeout=timeout_s) as client:
+            await client.next_offset()
+
+    try:
+        asyncio.run(execute())
+    except (NoQuorum, Timeout) as error:
+        raise NotReady(
+            f"the replicas have started, but did not execute a new request within {timeout_s:g} s; run `bft doctor "
+            f"{quote(str(cluster.directory))}` for details",
+            log_tail=(),
+        ) from error
+    except BftError as error:  # the directory has no usable certificate
+        report(f"warning: could not check that the cluster executes requests: {error}")
 
 
 def release_to_override(

@@ -1,6 +1,7 @@
 """Starts, stops and restarts the replicas that run under systemd on other machines, and reads their logs.
 
-A host is believed only about its own replica.  The replicas' statuses decide whether the cluster can spare one.
+Nothing is done to a unit until it has shown the replica's key.  A host is believed only about its own replica.  The
+replicas' statuses decide whether the cluster can spare one.
 """
 
 import os
@@ -14,17 +15,19 @@ from typing import Final
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import plain
-from bft.errors import EnvironmentFailure
+from bft.errors import EnvironmentFailure, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import ssh
-from bft.ops.machines.hosts import CURRENT, SUDO, USER, Unit, load_directories
-from bft.ops.machines.service_check import check_command
+from bft.ops.machines.hosts import BFT, USER, Unit, units_of
+from bft.ops.machines.service_check import check_command, selected_release
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_progress, stopped_with
-from bft.ops.running.rolling_restart import override_note, release_to_override, reported_in_force
+from bft.ops.running.rolling_restart import override_note, release_to_override, reported_in_force, require_execution
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, check_certificate, observe
+from bft.ops.status.releases import approved_releases, release_of
+from bft.ops.status.versions import require_supported_version
 from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.5
@@ -42,9 +45,14 @@ class Units:
         self._grace_s: Final = grace_s
         self._report: Final = report
         self._directory: Final = quote(str(cluster.directory))
-        names = load_directories(cluster.directory)
-        own = [entry for entry in cluster.config.located if entry.public_key in names]
-        self._units: Final = {entry.id: Unit(entry.peer.host, names[entry.public_key]) for entry in own}
+        self._units: Final = units_of(cluster.directory, cluster.config)
+        self._verified: Final[set[int]] = set()
+
+    def _unit(self, replica: int) -> Unit:
+        if replica not in self._verified:
+            self._units[replica].require_key(self._cluster.config.replica_keys[replica])
+            self._verified.add(replica)
+        return self._units[replica]
 
     def installed(self, only: int | None) -> list[int]:
         """Return the replicas that a command applies to, without contacting them.  Raises EnvironmentFailure."""
@@ -68,21 +76,46 @@ class Units:
         except EnvironmentFailure as error:
             raise EnvironmentFailure(f"nothing was restarted: {error}; --replica selects a single replica") from error
         if self._cluster.config.service != KEY_VALUE:
-            _for_each(replicas, lambda replica: self._check_service(self._units[replica], overriding=overriding))
+            self._check_releases(replicas, overriding=overriding)
+        _for_each(replicas, lambda replica: self._check_start(self._unit(replica), overriding=overriding))
         return replicas
 
-    def _check_service(self, unit: Unit, *, overriding: bool) -> None:
-        command = check_command(self._cluster.config.service, [unit.directory], overriding=overriding)
+    def _check_releases(self, replicas: Sequence[int], *, overriding: bool) -> None:
+        """Raise ServiceError unless each host would start with a release that it may run."""
+        service = self._cluster.config.service
+        observations = observe(self._cluster)
+        approved = approved_releases(observations, Quorums.of(len(observations)))
+        installed = installed_release(service)
+        command = f"deploy/install.sh {self._directory}"
+        if overriding and installed is not None:
+            allowed = {installed.digest}
+            why = f"but this machine has {installed.digest[:12]}; run `{command} --unapproved` first"
+        elif approved is not None:
+            allowed = {approved.in_force, *approved.successors, *[release_of(o.status).running for o in observations]}
+            why = f"which is not approved; run `{command}` to replace it, or install it here too if it is the right one"
+        else:
+            return
+
+        def check(replica: int) -> None:
+            host = self._unit(replica).host
+            digest = selected_release(host, service)
+            if digest not in allowed:
+                raise ServiceError(f"nothing was restarted: {host} has the release {digest[:12]}, {why}")
+
+        _for_each(replicas, check)
+
+    def _check_start(self, unit: Unit, *, overriding: bool) -> None:
+        """Raise EnvironmentFailure if the replica's settings or releases cannot be loaded."""
         try:
-            ssh.run(unit.host, [*SUDO, *command])
+            ssh.run(unit.host, check_command(self._cluster.config.service, [unit.directory], overriding=overriding))
         except EnvironmentFailure as error:
             raise EnvironmentFailure(
-                f"nothing was restarted: {error}; list the libraries of every needed release in "
+                f"nothing was restarted: {error}; if a library is missing, list it in "
                 f"{self._directory}/requirements.txt, and run install.sh"
             ) from error
 
     def is_down(self, replica: int) -> bool:
-        return not self._units[replica].state().pid
+        return not self._unit(replica).state().pid
 
     def restart(self, replica: int) -> str:
         self._end_process(replica, "restart")  # one job, so that a lost connection leaves no replica stopped
@@ -91,16 +124,17 @@ class Units:
     def why_not_back(self, observation: Observation) -> str:
         if observation.reachable:
             return ""
-        unit = self._units[observation.id]
+        unit = self._unit(observation.id)
         state = unit.state()
         if state.has_ended:
             code = state.exit_code if state.result == "exit-code" else None
-            raise stopped_with(f"replica {observation.id} on {unit.host}", code, self.log_tail(observation.id))
+            lines = [line.replace("`bft replica ", f"`{_on(unit)} replica ") for line in self.log_tail(observation.id)]
+            raise stopped_with(f"replica {observation.id} on {unit.host}", code, lines)
         return f"it runs on {unit.host}, but does not answer at {observation.asked}: {observation.trouble}"
 
     def log_tail(self, replica: int) -> Sequence[str]:
-        unit = self._units[replica]
         with suppress(EnvironmentFailure):
+            unit = self._unit(replica)
             command = unit.journalctl(TAIL_LINES, f"_SYSTEMD_INVOCATION_ID={unit.state().invocation}")
             return [plain(line) for line in ssh.run(unit.host, command).splitlines()[-TAIL_LINES:]]
         return ()
@@ -108,15 +142,15 @@ class Units:
     def rollback_advice(self, replicas: Sequence[int]) -> str:
         steps = []
         for replica in replicas:
-            unit = self._units[replica]
+            unit = self._unit(replica)
             steps.append(f"`bft cluster down --replica {replica}`")
-            steps.append(f"`ssh {unit.host} sudo -u {USER} {CURRENT}/bin/bft replica accept-results {unit.directory}`")
+            steps.append(f"`{_on(unit)} replica accept-results {unit.directory}`")
         return f"run {', '.join(steps)}, and then install the code that the other replicas run with install.sh"
 
     # --- several replicas at once
 
     def bring_up(self, replicas: Sequence[int], *, timeout_s: float) -> Verdict | None:
-        """Start the replicas and wait until they answer.  If the cluster has no others, also wait for its progress.
+        """Start the replicas and wait until they answer.  If the cluster has no others, also have it execute a request.
 
         Raises the same errors as `bft.ops.running.lifecycle.bring_up`.
         """
@@ -129,6 +163,7 @@ class Units:
                 return None
             verdict = judge(observations, self._cluster.config.parameters)
             if verdict.progress:
+                require_execution(self._cluster, timeout_s=timeout_s, report=self._report)
                 return verdict
             if time.monotonic() > deadline:
                 raise no_progress(self._cluster, verdict, timeout_s)
@@ -156,6 +191,12 @@ class Units:
     def stop(self, replicas: Sequence[int]) -> None:
         """Stop the replicas until they are started again or their hosts reboot.  Raises EnvironmentFailure."""
         _for_each(replicas, lambda replica: self._report(f"replica {replica} {self._end_process(replica, 'stop')}"))
+        for o in observe(self._cluster, replicas):
+            if o.reachable:
+                raise EnvironmentFailure(
+                    f"replica {o.id} still answers at {o.asked}, so its process is not the unit's; stop it the way it "
+                    "was started"
+                )
 
     def stop_for_new_code(self, only: int | None, *, overriding: bool, accepting: bool = False) -> list[int]:
         """Stop the replicas together, and return them.  Raises BftError.
@@ -165,6 +206,7 @@ class Units:
         """
         replicas = self.select(only, overriding=overriding)
         observations = observe(self._cluster, needs_root=overriding)
+        require_supported_version(observations, Quorums.of(len(observations)))
         unapproved = release_to_override(self._cluster, replicas, observations, is_allowed=overriding)
         if overriding and sum(o.reachable for o in observations) < Quorums.of(len(observations)).weak:
             # Too few can say whether it is in force.  If it is, the override has no effect.
@@ -174,21 +216,21 @@ class Units:
             words = ["override", unapproved.digest]
             if replaced := reported_in_force(observations):
                 words += ["--replaces", replaced]
-            _for_each(replicas, lambda replica: self._units[replica].bft_replica(*words))
+            _for_each(replicas, lambda replica: self._unit(replica).bft_replica(*words))
             self._report(override_note(unapproved))
         if accepting:
-            _for_each(replicas, lambda replica: self._units[replica].bft_replica("accept-results"))
+            _for_each(replicas, lambda replica: self._unit(replica).bft_replica("accept-results"))
         return replicas
 
     def _start(self, replica: int) -> None:
-        unit = self._units[replica]
+        unit = self._unit(replica)
         outcome = "started" if self.is_down(replica) else "is already running"
         unit.systemctl("start")  # a running replica may be about to stop
         self._report(f"replica {replica} {outcome} on {unit.host}")
 
     def _end_process(self, replica: int, command: str) -> str:
         """Have systemd stop or restart a replica, wait until its process has ended, and say how it did."""
-        unit = self._units[replica]
+        unit = self._unit(replica)
         pid = unit.state().pid
         unit.systemctl(command)
         if not pid:
@@ -222,7 +264,12 @@ class Units:
         unfinished = dict.fromkeys(replicas, b"")
         with ExitStack() as stack, selectors.DefaultSelector() as selector:
             for replica in replicas:
-                unit = self._units[replica]
+                try:
+                    unit = self._unit(replica)
+                except EnvironmentFailure as error:
+                    failed.append(self._units[replica].host)
+                    yield replica, str(error)
+                    continue
                 process, output = stack.enter_context(ssh.started(unit.host, unit.journalctl(lines, *options)))
                 selector.register(output, selectors.EVENT_READ, (replica, process))
             while selector.get_map():
@@ -236,6 +283,11 @@ class Units:
                         selector.unregister(key.fileobj)
                         if process.wait():
                             failed.append(self._units[replica].host)
+
+
+def _on(unit: Unit) -> str:
+    """Return how an operator runs `bft` for this replica."""
+    return f"ssh {unit.host} sudo -u {USER} {BFT}"
 
 
 def _has_ended(unit: Unit, pid: int, *, within_s: float) -> bool:

@@ -35,6 +35,7 @@ from bft.execution.event_log import is_event, readable_event
 from bft.execution.state.tree_keys import application_key
 from bft.execution.trace import ALIAS, BatchTrace
 from bft.ops.directory import ClusterDirectory
+from bft.ops.status.advice import LOCAL, Advice
 from bft.protocol.contract.canonical import readable_call
 from bft.protocol.quorum import Quorums
 from bft.replica.storage.recent_results import read_trace
@@ -86,7 +87,13 @@ def own_traces(cluster: ClusterDirectory) -> Traces:
 
 
 async def explain_divergence(
-    config: ClusterConfig, identity: ClientIdentity, replicas: list[int], *, after: int = 0, own: Traces = _NO_TRACES
+    config: ClusterConfig,
+    identity: ClientIdentity,
+    replicas: list[int],
+    *,
+    after: int = 0,
+    own: Traces = _NO_TRACES,
+    advice: Advice = LOCAL,
 ) -> list[str]:
     """Return findings about recent batches after `after` that the replicas executed differently, if there are any."""
     quorums = Quorums.of(config.parameters.n)
@@ -96,7 +103,7 @@ async def explain_divergence(
         rows += [(seq, steps) for steps in await asked.steps(seq)]
     first = _differing([((seq, steps), _effects(steps)) for seq, steps in rows], quorums)[:1]
     keys = list(dict.fromkeys(_differing([each for _, steps in rows for each in _written(steps)], quorums)))
-    findings = [_first_difference(seq, steps, quorums) for seq, steps in first]
+    findings = [_first_difference(seq, steps, quorums, advice) for seq, steps in first]
     findings += [await asked.describe(bytes.fromhex(key)) for key in keys[:_KEYS_MAX]]
     if len(keys) > _KEYS_MAX:
         findings.append(f"at least {len(keys) - _KEYS_MAX} more keys differ")
@@ -263,7 +270,7 @@ def _request(steps: Mapping[int, _Step]) -> str:
     return what
 
 
-def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) -> str:
+def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums, advice: Advice) -> str:
     what = _request(steps)
     parts = [part for part in ("results", "writes") if len({getattr(step, part) for step in steps.values()}) > 1]
     said = _effects(steps)
@@ -273,8 +280,7 @@ def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) ->
         return found
     return (
         f"{found}; the service is not deterministic (for example, it uses a clock, randomness, a set or a "
-        "variable outside the store), or the replicas' code or settings differ; fix that, and then run "
-        "`bft cluster resume --accept-results`"
+        f"variable outside the store), or the replicas' code or settings differ; fix the code, {advice.resume}"
     )
 
 

@@ -10,6 +10,7 @@ from msgspec import to_builtins
 
 from bft.common.config.status import DISK_HANGS_MS, ReportedStatus
 from bft.ops.directory import ClusterDirectory
+from bft.ops.status.advice import LOCAL, Advice, advice_for
 from bft.ops.status.finding import Finding, Kind, listed, named
 from bft.ops.status.observation import Observation, answers, check_certificate, denial, observe
 from bft.ops.status.participation import Participation, participation_of
@@ -79,7 +80,9 @@ class Verdict:
         return any(finding.kind is kind and finding.replica == replica for finding in self.findings)
 
 
-def judge(observations: Sequence[Observation], parameters: Parameters, unstarted: Collection[int] = ()) -> Verdict:
+def judge(
+    observations: Sequence[Observation], parameters: Parameters, unstarted: Collection[int] = (), advice: Advice = LOCAL
+) -> Verdict:
     """Evaluate one observation of each replica.  This is a pure function.
 
     The replicas in `unstarted` are waiting for their first start, although they report that they lost their disks.
@@ -88,9 +91,9 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
     statuses = answers(observations)
     participation = participation_of(observations, parameters)
     primary = None if participation.view is None else quorums.primary(participation.view)
-    halt = _halt(observations, participation, parameters)
+    halt = _halt(observations, participation, parameters, advice)
     diverged_at = _batch_without_shared_state(statuses, quorums)
-    findings = list(find_symptoms(observations, participation, quorums, unstarted))
+    findings = list(find_symptoms(observations, participation, quorums, unstarted, advice))
     overdue = _find_overdue(observations, parameters)
     if overdue:
         findings.append(_long_waits(overdue, _request_timeout_ms(observations, parameters)))
@@ -127,8 +130,9 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
 
 
 def judge_with_markers(cluster: ClusterDirectory, observations: Sequence[Observation]) -> Verdict:
-    """Evaluate the cluster's health, taking the first-start markers in the directory into account."""
-    return judge(observations, cluster.config.parameters, _awaiting_first_start(cluster, observations))
+    """Evaluate the cluster's health, taking the directory's first-start markers and deployment into account."""
+    unstarted = _awaiting_first_start(cluster, observations)
+    return judge(observations, cluster.config.parameters, unstarted, advice_for(cluster))
 
 
 def _awaiting_first_start(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[int]:
@@ -167,7 +171,9 @@ def _batch_without_shared_state(statuses: Sequence[ReportedStatus], quorums: Quo
     return None
 
 
-def _halt(observations: Sequence[Observation], participation: Participation, parameters: Parameters) -> str:
+def _halt(
+    observations: Sequence[Observation], participation: Participation, parameters: Parameters, advice: Advice
+) -> str:
     """Return the reason why the cluster cannot execute requests, or "" if it can."""
     quorums = Quorums.of(parameters.n)
     if refused := denial(observations):
@@ -183,7 +189,7 @@ def _halt(observations: Sequence[Observation], participation: Participation, par
     if below_watermark < quorums.quorum:
         return (
             f"makes no progress until a checkpoint is stable: {parameters.window} batches were executed since the last "
-            "one; if this persists, fix the service and then run `bft cluster resume --accept-results`"
+            f"one; if this persists, fix the service, {advice.resume}"
         )
     return ""
 

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from bft.common.config.status import ApprovedTerms, ReleaseStatus, ReportedStatus
 from bft.execution.governance.releases import ReleaseCommand
+from bft.ops.status.advice import Advice
 from bft.ops.status.finding import Finding, Kind, named, only
 from bft.ops.status.observation import Observation, answers
 from bft.protocol.quorum import Quorums
@@ -92,12 +93,14 @@ def is_overridden_by_others(digest: str, observations: Sequence[Observation], qu
     return len(overridden) >= quorums.weak
 
 
-def release_findings(observations: Sequence[Observation], quorums: Quorums) -> Iterator[Finding]:
+def release_findings(observations: Sequence[Observation], quorums: Quorums, advice: Advice) -> Iterator[Finding]:
     """Yield the problems with releases, each with its remedy."""
     statuses = answers(observations)
     replicas_by_problem: dict[tuple[str, str], list[int]] = {}
     for status in statuses:
-        if problem := _problem_at(status):
+        release = release_of(status)
+        needs_override = release.is_overridden or is_overridden_by_others(release.code, observations, quorums)
+        if problem := _problem_at(status, advice, needs_override=needs_override):
             replicas_by_problem.setdefault(problem, []).append(status.id)
     for (text, remedy), replicas in replicas_by_problem.items():
         yield Finding(Kind.RELEASE, only(replicas), f"at {named(replicas)}, {text}", remedy)
@@ -110,7 +113,7 @@ def release_findings(observations: Sequence[Observation], quorums: Quorums) -> I
             f"the release {code[:12]} is approved and takes effect once {quorums.quorum} replicas have it ({running} "
             "so far)"
         )
-        yield Finding(Kind.RELEASE, None, text, "install it and restart the replicas one at a time")
+        yield Finding(Kind.RELEASE, None, text, advice.install)
     if not approved.is_published:
         text = "the release in force is missing from the journal, where auditors need it"
         yield Finding(Kind.RELEASE, None, text, "run `bft cluster upgrade` to add it")
@@ -124,11 +127,15 @@ def release_notes(observations: Sequence[Observation], quorums: Quorums) -> list
     return sorted([warning for warning, count in said.items() if count >= quorums.weak])
 
 
-def _problem_at(status: ReportedStatus) -> tuple[str, str] | None:
+def _problem_at(status: ReportedStatus, advice: Advice, *, needs_override: bool) -> tuple[str, str] | None:
     """Return the problem with one replica's release, and its remedy."""
     release = release_of(status)
     if release.obstacle:
-        return f"nothing is executed, because the release {release.running} cannot run: {release.obstacle}", ""
+        text = f"nothing is executed, because the release {release.running} cannot run: "
+        if not advice.override:
+            return text + release.obstacle, ""
+        reason, _, _ = release.obstacle.partition("; ")  # the replica's own remedy is for an operator on its machine
+        return text + reason, advice.override if needs_override else advice.install
     if release.objection and release.may_execute and release.code in release.successors:
         return (
             f"the installed release cannot take effect: {release.objection}",
@@ -149,6 +156,6 @@ def _problem_at(status: ReportedStatus) -> tuple[str, str] | None:
     if _is_unused(status):
         return (
             f"the installed release {code} is not approved, so the saved copy of {running} is running",
-            "install the release in force, or get this one approved with `bft cluster upgrade`",
+            f"get it approved with `bft cluster upgrade`, or find the release in force, {advice.install}",
         )
     return None

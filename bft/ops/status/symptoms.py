@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from bft.common.config.status import ReportedStatus, TransferFigures
+from bft.ops.status.advice import Advice
 from bft.ops.status.finding import Finding, Kind, listed, named, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.participation import Participation, is_broken
@@ -36,7 +37,11 @@ _FREE_SPACE: Final = (
 
 
 def find_symptoms(
-    observations: Sequence[Observation], participation: Participation, quorums: Quorums, unstarted: Collection[int]
+    observations: Sequence[Observation],
+    participation: Participation,
+    quorums: Quorums,
+    unstarted: Collection[int],
+    advice: Advice,
 ) -> Iterator[Finding]:
     """Yield the problems that one observation of each replica shows.  `unstarted` await their first start."""
     statuses = answers(observations)
@@ -55,7 +60,7 @@ def find_symptoms(
     yield from _behind(statuses, quorums)
     yield from _old_images(statuses)
     yield from _runtimes(statuses)
-    yield from release_findings(observations, quorums)
+    yield from release_findings(observations, quorums, advice)
     yield from migration_findings(observations, quorums)
     yield from _failures(statuses, quorums)
     yield from _states(statuses, quorums)

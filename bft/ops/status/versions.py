@@ -1,11 +1,10 @@
 """The versions that the replicas report, and advice about replicas that run an older bft."""
 
 from collections.abc import Collection, Sequence
-from pathlib import Path
-from shlex import quote
 
 from bft.errors import BftError, ExitCode
 from bft.execution.governance.versions import FIRST, Versions, is_code_digest
+from bft.ops.status.advice import Advice
 from bft.ops.status.observation import Observation
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
@@ -46,7 +45,7 @@ def require_supported_version(observations: Sequence[Observation], quorums: Quor
 
 
 def older_bft_advice(
-    directory: Path, observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
+    advice: Advice, observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
 ) -> str:
     """Return advice about replicas that run an older bft than the one installed here, or "" if there are none.
 
@@ -59,5 +58,5 @@ def older_bft_advice(
         return ""
     return (
         f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}; "
-        f"install it on any other machines and restart with `bft cluster restart {quote(str(directory))}`"
+        f"{advice.install}"
     )

@@ -5,7 +5,6 @@ writing meanwhile, so a row can still fail after a trial that passed.
 """
 
 import asyncio
-import shutil
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from bft.common.releases.release import Release
 from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory, local_epochs
+from bft.ops.free_space import require_space, state_bytes
 from bft.ops.journal.release_choice import Code
 from bft.ops.progress import Report
 from bft.ops.releases import installed_release, release_folders
@@ -27,9 +27,7 @@ from bft.ops.restore.backup import back_up_replica, open_backups, take_backup
 from bft.ops.status.observation import observe
 from bft.ops.trial.comparison import Comparison
 from bft.ops.trial.recent_calls import RecentCalls
-from bft.protocol.quorum import Quorums
 from bft.replica.storage.scratch import scratch_directory
-from bft.replica.storage.snapshot import STATE
 
 _SPACE_FACTOR: Final = 5  # the backup, the state, the new rows and indexes, and room for a replica on the same disk
 _JOURNAL_S: Final = 60.0
@@ -64,7 +62,9 @@ def _try_on_copy(cluster: ClusterDirectory, wanted: Versions, report: Report) ->
     successor = installed_release(cluster.config.service)
     if successor is None:
         raise EnvironmentFailure(f"{cluster.config.service} is not installed")
-    with scratch_directory(Path(tempfile.gettempdir())) as scratch:
+    place = Path(tempfile.gettempdir())
+    require_space(place, _SPACE_FACTOR * state_bytes(observe(cluster)), "TMPDIR selects another directory")
+    with scratch_directory(place) as scratch:
         backup = scratch / "backup"
         copy = _copy_local_replica if cluster.local else _copy_over_network
         recent = copy(cluster, backup, report)
@@ -94,8 +94,6 @@ def _copy_local_replica(cluster: ClusterDirectory, out: Path, report: Report) ->
     if not present:
         raise EnvironmentFailure(f"{cluster.directory} has no replica's data")
     replica = max(present, key=lambda each: _last_write_ns(data[each]))
-    file = data[replica] / STATE
-    _require_space(file.stat().st_size if file.exists() else 0)
     report(f"trying the release on a copy of the state of replica {replica}")
     saved = back_up_replica(cluster.replica(replica), out)
     recent = RecentCalls()
@@ -113,8 +111,6 @@ def _last_write_ns(data: Path) -> int:
 
 
 def _copy_over_network(cluster: ClusterDirectory, out: Path, report: Report) -> RecentCalls:
-    sizes = [o.status.disk.file_bytes for o in observe(cluster)]
-    _require_space(Quorums.of(len(sizes)).vouched(sizes))  # a faulty replica must not be able to cancel the trial
     report("trying the release on a fresh backup")
     name = cluster.administrator or "admin"
     saved = take_backup(cluster.directory, out, identity=name, fresh=True)
@@ -125,10 +121,3 @@ def _copy_over_network(cluster: ClusterDirectory, out: Path, report: Report) -> 
     except (BftError, TimeoutError) as error:
         report(f"warning: could not read all recent calls from the journal: {str(error) or 'it took too long'}")
     return recent
-
-
-def _require_space(state_bytes: int) -> None:
-    place = tempfile.gettempdir()
-    needed = _SPACE_FACTOR * state_bytes
-    if shutil.disk_usage(place).free < needed:
-        raise EnvironmentFailure(f"a copy needs {needed >> 20:,} MiB in {place}; TMPDIR selects another directory")

@@ -164,15 +164,14 @@ def _create(path: Path, proof: bytes, blocks: Iterable[bytes], batches: Iterable
         with temporary.open("xb") as file:
             os.fchmod(file.fileno(), 0o600)
             size = _write(file, proof, blocks, batches)
-            file.flush()
-            os.fsync(file.fileno())
-        _rename_exclusively(temporary, path)
-    sync_directory(path.absolute().parent)
+        publish(temporary, path)
     return size
 
 
-def _rename_exclusively(temporary: Path, path: Path) -> None:
-    """Rename a file without ever overwriting an existing one.  Raises OSError."""
+def publish(temporary: Path, path: Path) -> None:
+    """Durably give a complete file its name, without ever overwriting an existing one.  Raises OSError."""
+    with temporary.open("r+b") as file:
+        os.fsync(file.fileno())
     try:
         os.link(temporary, path)
     except OSError as error:
@@ -180,6 +179,7 @@ def _rename_exclusively(temporary: Path, path: Path) -> None:
             raise
         path.touch(exist_ok=False)  # a rename would replace an existing file
         temporary.replace(path)
+    sync_directory(path.absolute().parent)
 
 
 def verify(path: Path, cluster: ClusterConfig | Epochs) -> Backup:

@@ -26,7 +26,7 @@ from bft.replica.storage.backup import LaterBatch, PreparedBatch
 from bft.replica.storage.block_format import HEAD, INDEX_FILE, present_file
 from bft.replica.storage.records import BATCH_TYPES, RecordType, decode_record
 from bft.replica.storage.row_reader import RowReader
-from bft.replica.storage.snapshot import STATE, seq_in, top_name_in
+from bft.replica.storage.snapshot import STATE, top_name_in
 from bft.replica.storage.wal_format import Identity
 from bft.replica.storage.wal_segments import StoredEntry
 
@@ -58,18 +58,6 @@ def copy_wal(data: Path, identity: Identity, copy: Path) -> tuple[Seq, list[Stor
         except DataDirectoryError:
             time.sleep(_PAUSE_S)
     return None
-
-
-def saved_seq(data: Path) -> Seq:
-    """Return the sequence number of the saved state, or 0 if none can be read.  Raises like `copy_state`."""
-    state = data / STATE
-    if not present_file(state, INDEX_FILE).exists():
-        return 0
-    with closing(RowReader(state)) as rows:
-        found = rows.read([HEAD])
-    if not found or not found[0]:
-        return 0
-    return seq_in(found[0], state)
 
 
 def copy_state(data: Path, blocks: Blocks) -> tuple[bytes, Snapshot] | None:

@@ -9,14 +9,17 @@ from typing import Any
 import msgspec
 import pytest
 
+from bft.common.config import load_cluster
 from bft.common.config.addresses import ALL_IPV4_ADDRESSES, Address
 from bft.common.releases.kept import keep
 from bft.errors import ConfigurationError, EnvironmentFailure, Outdated
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
+from bft.ops.governance.first_start import Timing
 from bft.ops.progress import ignore
 from bft.ops.releases import installed_release
+from bft.ops.status.observation import Observation
 from bft.ops.status.releases import Approved
 from bft.protocol.rules.versions import NEWEST
 from deploy.hosts import plan, probe, software, survey
@@ -24,6 +27,7 @@ from deploy.hosts.plan import Placed, Replica, Step
 from deploy.hosts.playbooks import Playbooks
 from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
 from tests.e2e.shop import SERVICE, ShopCode
+from tests.unit.ops.reports import down, up
 
 BARE = Survey(
     time_s=0,
@@ -186,9 +190,29 @@ def test_the_local_directory_is_kept_until_every_file_has_arrived_intact(new, di
         check(digests)
 
 
-def test_one_liar_cannot_deny_the_founders_their_first_start():
-    assert not plan.has_begun([0, 0, 0, 99], begins=0, has_progress=False)
-    assert plan.has_begun([0, 0, 1, 99], begins=0, has_progress=False)
+def timing(new: Replica, *seen: Observation, is_joining: bool = False) -> Timing:
+    assert new.local is not None
+    return plan.judge_first_start(load_cluster(new.local.parent), seen, is_joining=is_joining)
+
+
+@pytest.mark.parametrize("is_joining", [False, True])
+def test_silence_earns_no_first_start(new, is_joining):
+    assert timing(new, *map(down, range(4)), is_joining=is_joining) is Timing.UNKNOWN
+
+
+def test_one_liar_cannot_deny_the_founders_their_first_start(new):
+    assert timing(new, down(0), down(1), up(2, last_executed=0), up(3, last_executed=99)) is Timing.UNKNOWN
+    assert timing(new, down(0), down(1), up(2, last_executed=1), up(3, last_executed=99)) is Timing.TOO_LATE
+
+
+def test_a_newcomer_is_in_time_only_if_a_quorum_has_not_added_it(new):
+    assert timing(new, down(0), up(1), up(2), up(3), is_joining=True) is Timing.IN_TIME
+    assert timing(new, down(0), down(1), up(2), up(3), is_joining=True) is Timing.UNKNOWN
+
+
+def test_an_uninstall_finds_only_directories_with_the_replicas_own_key(new):
+    directories = {"replica-0": there(new, of=1), "replica-6": there(new, ""), "replica-0/../x": there(new)}
+    assert [unit.directory_name for unit in plan.units_with_key(new, host(directories=directories))] == ["replica-6"]
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,7 @@ from bft.replica.first_start import prepare_volume
 from bft.replica.monitoring.status import image_status
 from bft.replica.storage.first_start import Marker, Volume
 from tests.e2e.harness import ProcessCluster
+from tests.unit.ops.reports import down
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
 OPTIONS = ReplicaOptions(image="bft:1", storage="1Gi")
@@ -213,7 +214,7 @@ def test_no_command_starts_a_second_process_with_the_key_of_a_pod(cluster):
 def test_the_doctor_does_not_advise_starting_a_kubernetes_replica_locally(cluster, is_noted):
     if is_noted:
         manifests(cluster)
-    (advice,) = explain_silence(ClusterDirectory.open(cluster), [0])
+    (advice,) = explain_silence(ClusterDirectory.open(cluster), [down(0)])
     assert "cluster up" not in str(advice)
 
 

@@ -11,6 +11,7 @@ from bft.execution.activity import Activity
 from bft.ops.doctor import stopped_replicas
 from bft.ops.machines import launcher
 from bft.replica.service_watch import LastActivity
+from tests.unit.ops.reports import down
 
 CALL, QUERY = Activity("call", 3, "ada", 7, b"x", 1), Activity("query", 3, "ada", 0, b"x", 1)
 PID = 1 << 30  # no process has it
@@ -22,7 +23,7 @@ def explained(directory: Path, monkeypatch: pytest.MonkeyPatch, last: LastActivi
     cluster: Any = SimpleNamespace(
         directory=directory, replica=lambda _: directory, is_in_pods=False, is_on_hosts=False, local=range(4)
     )
-    return str(stopped_replicas.explain_silence(cluster, list(range(replicas)))[0])
+    return str(stopped_replicas.explain_silence(cluster, [down(replica) for replica in range(replicas)])[0])
 
 
 @pytest.mark.parametrize(

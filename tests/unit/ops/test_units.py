@@ -1,28 +1,37 @@
 """The commands for replicas on hosts, when a host is unreachable or hostile.  A shell script stands in for ssh."""
 
 import os
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.common.config.cluster import KEY_VALUE
+from bft.errors import ConfigurationError, EnvironmentFailure, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.machines import hosts, ssh
+from bft.ops.restore.backup import back_up_from_disks
 from bft.ops.running.lifecycle import bring_up
 from bft.ops.running.units import Units
+from bft.ops.status.finding import Kind
+from bft.ops.status.health import judge_with_markers
+from tests.e2e.shop import SERVICE, ShopCode
+from tests.unit.ops.reports import down, up
 
 STOPPED = r"printf 'LoadState=loaded\nMainPID=0\nExecMainStatus=0\nResult=success\nInvocationID=\n'"
+CERTIFICATE = 'case "$command" in *replica.crt) exec cat "{folder}/$host.crt"; esac'
 B_IS_DOWN = '[ "$host" != b ] || { echo No route to host >&2; exit 255; }'
 
 
 @pytest.fixture
 def answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    def install(*lines: str) -> None:
-        script = ["#!/bin/sh", 'while [ "$1" != -- ]; do shift; done', "host=$2 command=$3", *lines]
+    def install(*lines: str, login: str = "") -> None:
+        arguments = 'while [ "$1" != -- ]; do shift; done; host=$2 command=$3'
+        script = ["#!/bin/sh", arguments, login, CERTIFICATE.format(folder=tmp_path), *lines]
         (tmp_path / "ssh").write_text("\n".join(script))
         (tmp_path / "ssh").chmod(0o755)
 
@@ -30,11 +39,23 @@ def answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Non
     return install
 
 
+def install(directory: Path, service: str = KEY_VALUE) -> ClusterDirectory:
+    """Create a cluster whose certificates are on the hosts a to d."""
+    config = create_cluster(directory, MemberPlan(hosts=list("abcd")), Terms(service=service))
+    hosts.add_directories(directory, {entry.public_key: f"replica-{entry.id}" for entry in config.replicas})
+    for entry in config.replicas:
+        shutil.copy(directory / f"replica-{entry.id}/replica.crt", directory.with_name(f"{entry.peer.host}.crt"))
+    return ClusterDirectory.open(directory)
+
+
+@pytest.fixture(autouse=True)
+def silent_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("bft.ops.running.units.observe", lambda *_, **__: [down(replica) for replica in range(4)])
+
+
 @pytest.fixture
 def cluster(tmp_path: Path) -> ClusterDirectory:
-    config = create_cluster(tmp_path / "prod", MemberPlan(hosts=list("abcd")), Terms())
-    hosts.add_directories(tmp_path / "prod", {entry.public_key: f"replica-{entry.id}" for entry in config.replicas})
-    return ClusterDirectory.open(tmp_path / "prod")
+    return install(tmp_path / "prod")
 
 
 def test_arguments_reach_the_host_unchanged(answer):
@@ -78,15 +99,65 @@ def test_nothing_is_restarted_unless_every_host_answers_properly(answer, cluster
 
 
 def test_nothing_is_restarted_unless_every_host_can_load_its_releases(answer, tmp_path):
-    config = create_cluster(tmp_path / "shop", MemberPlan(hosts=list("abcd")), Terms(service=f"shop:Shop@{'0' * 40}"))
-    hosts.add_directories(tmp_path / "shop", {entry.public_key: f"replica-{entry.id}" for entry in config.replicas})
+    shop = install(tmp_path / "shop", f"shop:Shop@{'0' * 40}")
     answer('case "$command" in *check-service*replica-2) echo No module named idna; exit 3; esac', STOPPED)
     with pytest.raises(EnvironmentFailure, match=r"nothing was restarted: .* on c: No module named idna"):
-        Units(ClusterDirectory.open(tmp_path / "shop")).select(None)
+        Units(shop).select(None)
+
+
+def test_nothing_is_stopped_for_an_override_with_a_release_that_the_hosts_do_not_have(answer, tmp_path, monkeypatch):
+    monkeypatch.setenv("BFT_RELEASE_PATH", str(ShopCode(tmp_path / "code").directory))
+    shop = install(tmp_path / "shop", SERVICE)
+    answer(f'case "$command" in *" release "*) echo digest {"0" * 40}; exit;; *stop*) exit 1; esac', STOPPED)
+    with pytest.raises(ServiceError, match=r"nothing was restarted: a has the release 0+, .* --unapproved` first"):
+        Units(shop).stop_for_new_code(None, overriding=True, accepting=True)
+
+
+@pytest.mark.parametrize(
+    "act",
+    [
+        pytest.param(lambda old: Units(old).stop([0]), id="stop"),
+        pytest.param(lambda old: Units(old).start([0], timeout_s=1), id="start"),
+        pytest.param(lambda old: Units(old).restart(0), id="restart"),
+        pytest.param(lambda old: Units(old).stop_for_new_code(0, overriding=True, accepting=True), id="resume"),
+        pytest.param(lambda old: list(Units(old).read_logs(0, lines=1, follow=False)), id="logs"),
+        pytest.param(lambda old: back_up_from_disks(old, old.directory / "saved"), id="backup"),
+    ],
+)
+def test_an_old_directory_does_nothing_to_the_units_of_the_restored_cluster(answer, cluster, tmp_path, act):
+    install(tmp_path / "prod-2")
+    answer(f"touch {tmp_path}/touched")
+    with pytest.raises(EnvironmentFailure):
+        act(cluster)
+    assert not (tmp_path / "touched").exists()
+
+
+def test_a_login_that_prints_a_greeting_does_not_hide_the_key(answer, cluster):
+    answer(STOPPED, login="echo Welcome")
+    assert Units(cluster).is_down(0)
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        ("echo file of 3 bytes; printf abc", "has sent an invalid backup"),
+        ("echo file of 9 bytes; printf abc", "ended early"),
+        (f"echo file of {10**15 - 1} bytes; exec yes", "MiB are free"),
+        ("exec yes", "too much output"),
+        ("echo error: no space left; exit 4", "no space left"),
+    ],
+)
+def test_a_backup_that_a_host_fails_to_provide_is_named_and_leaves_no_file(answer, cluster, tmp_path, script, reason):
+    answer(script)
+    told: list[str] = []
+    with pytest.raises(EnvironmentFailure, match="no replica has provided a backup"):
+        back_up_from_disks(cluster, tmp_path / "saved", told.append)
+    assert [reason in line for line in told] == [True] * 4
+    assert not (tmp_path / "saved").exists()
 
 
 def test_an_unreachable_host_does_not_keep_the_other_replicas_from_starting(answer, cluster):
-    answer(B_IS_DOWN, STOPPED)
+    answer(STOPPED, login=B_IS_DOWN)
     told: list[str] = []
     with pytest.raises(EnvironmentFailure, match="could not reach b"):
         Units(cluster, report=told.append).start(range(4), timeout_s=1)
@@ -95,11 +166,12 @@ def test_an_unreachable_host_does_not_keep_the_other_replicas_from_starting(answ
 
 @pytest.mark.parametrize("follow", [False, True])
 def test_an_unreachable_host_does_not_hide_the_other_logs(answer, cluster, follow):
-    answer(B_IS_DOWN, 'echo "$host"')
+    answer('echo "$host"', login=B_IS_DOWN)
     lines: dict[int, str] = {}
     with pytest.raises(EnvironmentFailure, match="could not read the log on b"):
         lines.update(Units(cluster).read_logs(None, lines=1, follow=follow))
-    assert lines == {0: "a", 1: "No route to host", 2: "c", 3: "d"}
+    assert lines == {0: "a", 1: lines[1], 2: "c", 3: "d"}
+    assert "No route to host" in lines[1]
 
 
 def test_a_directory_that_waits_for_its_host_is_not_started_locally(cluster):
@@ -107,8 +179,18 @@ def test_a_directory_that_waits_for_its_host_is_not_started_locally(cluster):
         bring_up(cluster)
 
 
-def test_the_doctor_points_to_the_log_of_a_silent_replica_on_a_host(cluster):
-    assert "bft cluster logs" in str(explain_silence(cluster, [2])[0])
+def test_the_doctor_shows_why_a_replica_stopped_with_a_remedy_that_works_from_here(answer, cluster):
+    answer("case $command in *journalctl*) echo 'error: run `bft replica repair /r`'; exit; esac", STOPPED)
+    (finding,) = explain_silence(cluster, [down(2)])
+    assert "on c stopped: run `ssh c sudo -u bft /opt/bft/current/bin/bft replica repair /r`" in str(finding)
+
+
+def test_the_status_advises_the_installer_for_a_release_that_a_host_does_not_have(cluster):
+    missing = {"is_bound": True, "may_execute": False, "obstacle": "it is missing; add it to BFT_RELEASE_PATH"}
+    verdict = judge_with_markers(cluster, [up(0, release=missing), up(1), up(2), up(3)])
+    (finding,) = [str(each) for each in verdict.findings if each.kind is Kind.RELEASE]
+    assert "deploy/install.sh" in finding
+    assert "BFT_RELEASE_PATH" not in finding
 
 
 def test_a_damaged_list_of_hosts_is_reported_with_the_remedy(cluster):

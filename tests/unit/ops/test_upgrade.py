@@ -1,6 +1,5 @@
 """When `bft cluster upgrade` switches to the next versions of execution, whatever f replicas claim."""
 
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from bft.errors import Outdated
 from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.ops.governance.upgrade import next_upgrade, next_versions
+from bft.ops.status.advice import LOCAL
 from bft.ops.status.observation import Observation
 from bft.ops.status.versions import NotYet, older_bft_advice, require_supported_version
 from bft.protocol.quorum import Quorums
@@ -99,21 +99,21 @@ def test_code_is_proposed_only_if_a_quorum_runs_it() -> None:
 
 def test_a_premature_upgrade_reports_the_replicas_still_running_the_older_bft() -> None:
     newest = new(known=f"{NEWEST}.1")
-    advice = older_bft_advice(Path("prod"), observed(OLD, newest, OLD, None), FOUR)
+    advice = older_bft_advice(LOCAL, observed(OLD, newest, OLD, None), FOUR)
     assert "running at replica 0, 2; " in advice
-    assert advice.endswith("`bft cluster restart prod`")
-    assert older_bft_advice(Path("prod"), observed(*[newest] * 4), FOUR) == ""
+    assert advice.endswith("`bft cluster restart DIR`")
+    assert older_bft_advice(LOCAL, observed(*[newest] * 4), FOUR) == ""
 
 
 def test_one_replica_claiming_an_older_bft_cannot_fail_a_finished_upgrade() -> None:
     upgraded = new(f"{NEWEST}.1", f"{NEWEST}.1")
-    assert older_bft_advice(Path("prod"), observed(OLD, *[upgraded] * 3), FOUR) == ""
+    assert older_bft_advice(LOCAL, observed(OLD, *[upgraded] * 3), FOUR) == ""
 
 
 def test_a_faulty_replica_cannot_hold_up_a_release_by_claiming_an_older_bft() -> None:
     statuses = [*[new(known=f"{NEWEST}.1")] * 3, OLD]
-    assert older_bft_advice(Path("prod"), observed(*statuses), FOUR, without=[3]) == ""
-    assert older_bft_advice(Path("prod"), observed(*statuses, convicted=(3,)), FOUR) == ""
+    assert older_bft_advice(LOCAL, observed(*statuses), FOUR, without=[3]) == ""
+    assert older_bft_advice(LOCAL, observed(*statuses, convicted=(3,)), FOUR) == ""
 
 
 @pytest.mark.parametrize("statuses", [(new("2.1"),) * 4, (new("2.1"), new("2.1"), new("2.1"), None)])

@@ -1,0 +1,82 @@
+"""Has a host back up its replica's files, and downloads that backup with the releases that the replica keeps.
+
+The host may lie.  It chooses no file's name, each size is checked against the free space, the backup is verified, and a
+release is saved under the digest of its contents.
+"""
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Final
+
+from bft.common.releases.kept import keep
+from bft.common.releases.release import find_release
+from bft.errors import EnvironmentFailure, ExitCode
+from bft.ops.directory import ClusterDirectory
+from bft.ops.free_space import require_space
+from bft.ops.machines import ssh
+from bft.ops.machines.hosts import AS_USER, BFT, Unit
+from bft.ops.machines.service_check import SERVICE_LINK
+from bft.ops.progress import Report
+
+_TIMEOUT_S: Final = 3600.0
+_LINES_MAX: Final = 256  # messages, and headers of files
+_PIECE_BYTES: Final = 1 << 20
+_HEADER: Final = re.compile(r"file of (\d{1,15}) bytes")
+# Prints each file after a header, the backup first.  A damaged replica still provides its undamaged part.
+_SCRIPT: Final = """\
+cd / && scratch=$(mktemp --directory /var/tmp/bft-backup-XXXXXX) || exit
+trap 'rm -rf "$scratch"' EXIT
+trap exit HUP PIPE TERM
+"$1" backup "$2" --out "$scratch/backup" 2>&1
+code=$?
+[ -e "$scratch/backup" ] || exit $code
+for file in "$scratch/backup" "$3" "$2"/data/releases/*.zip; do
+  [ ! -e "$file" ] || { echo "file of $(wc -c < "$file") bytes" && cat "$file"; } || exit
+done
+exit $code
+"""
+
+
+def download_backup(cluster: ClusterDirectory, unit: Unit, scratch: Path, report: Report) -> Path:
+    """Return the unverified backup, in the empty folder `scratch`.  Raises EnvironmentFailure or OSError."""
+    words = [*AS_USER, "sh", "-c", _SCRIPT, "sh", BFT, str(unit.directory), str(SERVICE_LINK)]
+    messages: list[str] = []
+    with ssh.started(unit.host, words, timeout_s=_TIMEOUT_S) as (process, output):
+        files = list(_receive(output, scratch, messages))
+        code = process.wait()
+    if not files or code not in (ExitCode.OK, ExitCode.DATA_DIRECTORY):
+        raise ssh.failure(unit.host, ["bft", "backup", str(unit.directory)], code, "\n".join(messages))
+    if code:
+        report(f"warning: the data on {unit.host} is damaged, so its backup contains only the undamaged part")
+    backup, *releases = files
+    for file in releases:
+        release = find_release(cluster.config.service, file)
+        if release is not None and release.digest:
+            with suppress(OSError):  # the user may not have write permission, and the backup matters more
+                keep(cluster.directory, release)
+    return backup
+
+
+def _receive(output: IO[bytes], scratch: Path, messages: list[str]) -> Iterator[Path]:
+    """Save and yield each file, and append the other lines to `messages`."""
+    for number in range(_LINES_MAX):
+        line = output.readline(_PIECE_BYTES).decode(errors="replace")
+        if not line:
+            return
+        header = _HEADER.fullmatch(line.strip())
+        if header is None:
+            messages.append(line.strip())
+            continue
+        left = int(header[1])
+        require_space(scratch, left)
+        path = scratch / f"{number}.zip"
+        path.touch(mode=0o600)
+        with path.open("wb") as file:
+            while piece := output.read(min(left, _PIECE_BYTES)):
+                left -= file.write(piece)
+        if left:
+            raise EnvironmentFailure("the download ended early; check the connection, and try again")
+        yield path
+    raise EnvironmentFailure("the host sends too much output; check that machine")

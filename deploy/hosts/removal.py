@@ -1,0 +1,111 @@
+"""Takes a member's replicas off their hosts.  A replica is found by its key, and every step can be repeated."""
+
+from collections.abc import Sequence
+from enum import Enum
+from typing import Final
+
+from bft.common.config import short_id
+from bft.errors import EnvironmentFailure
+from bft.ops.machines import ssh
+from bft.ops.machines.hosts import AS_USER, SUDO, Unit, forget_directory
+from bft.ops.progress import Report, ignore
+from bft.ops.status.health import judge
+from bft.replica.storage.repair import ASIDE
+from deploy.hosts import plan, survey
+from deploy.hosts.failures import Failures
+from deploy.hosts.inventory import Inventory
+
+_TIMEOUT_S: Final = 600.0
+
+# After an earlier run, the unit's file may be gone.
+_STOP: Final = """\
+[ "$(systemctl show --value --property=LoadState "$1")" != not-found ] || exit 0
+systemctl disable --now "$1"
+systemctl reset-failed "$1" 2> /dev/null || true
+"""
+# The next two scripts spare data/ itself, which may be a mount point.  The certificate goes last, because a later run
+# recognises the replica by it.
+_SET_ASIDE: Final = f"""\
+cd "$1"
+mkdir --parents "$2/data"
+find data/ -mindepth 1 -maxdepth 1 ! -name lost+found ! -name '{ASIDE}*' -exec mv --target-directory="$2/data" {{}} +
+find . -mindepth 1 -maxdepth 1 ! -name data ! -name replica.crt -exec mv --target-directory="$2" {{}} +
+mv replica.crt "$2"
+sync --file-system . "$2"
+"""
+_DELETE: Final = """\
+cd "$1"
+find data/ -mindepth 1 -maxdepth 1 ! -name lost+found -exec rm -rf {} +
+find . -mindepth 1 -maxdepth 1 ! -name data ! -name replica.crt -exec rm -rf {} +
+rm replica.crt
+"""
+# Another replica, a gateway or a timer may still use the software.
+_REMOVE_IF_UNUSED: Final = """\
+[ -z "$(find /etc/systemd/system -path '*.wants/bft-*')" ] || exit 0
+[ -z "$(systemctl list-units --no-legend --state=active,activating 'bft-*')" ] || exit 0
+rm -rf /opt/bft /etc/systemd/system/bft-replica@.service
+systemctl daemon-reload
+echo removed
+"""
+
+
+class Data(Enum):
+    """What becomes of a replica's directory."""
+
+    KEEP = "keep"  # `install.sh` can start the replica again
+    SET_ASIDE = "set aside"  # another cluster's replica takes its place
+    DELETE = "delete"
+
+
+def make_way(old: Inventory, report: Report) -> None:
+    """Set aside the replicas of a cluster that a restored one replaces.  Raises EnvironmentFailure if it works."""
+    if judge(old.observations, old.cluster.config.parameters).progress:
+        raise EnvironmentFailure(
+            f"nothing was changed: the cluster of {old.cluster.directory} works, and may have writes that the new one "
+            f"does not have; if you want to replace it anyway, stop it with `bft cluster down {old.cluster.directory}`"
+        )
+    failures = Failures(ignore)
+    uninstall(old, Data.SET_ASIDE, failures, report)
+    for host, error in failures.by_host.items():  # the restored cluster may not need that host
+        report(f"warning: the old replica on {host} was not stopped: {error}")
+
+
+def uninstall(inventory: Inventory, data: Data, failures: Failures, report: Report) -> None:
+    """Stop and disable the replicas, and remove the software from each host that no longer uses it."""
+    cluster = inventory.cluster
+    for host, replicas in inventory.own_replicas.items():
+        with failures.isolated(host):
+            found = survey.ask(host)
+            for replica in replicas:
+                units = plan.units_with_key(replica, found)
+                if not units:
+                    report(f"{host} does not have replica {replica.entry.id}")
+                for unit in units:
+                    outcome = _remove(unit, data, short_id(cluster.config.cluster))
+                    report(f"replica {replica.entry.id} on {host} was stopped and disabled; {outcome}")
+                if data is not Data.KEEP:
+                    forget_directory(cluster.directory, replica.entry.public_key)
+            own_keys = {replica.entry.public_key for replica in replicas}
+            has_others = any(each.public_key not in (b"", *own_keys) for each in found.directories.values())
+            if data is not Data.SET_ASIDE:
+                is_removed = not has_others and "removed" in _run(host, SUDO, _REMOVE_IF_UNUSED).splitlines()
+                report(f"bft was removed from {host}" if is_removed else f"bft stays on {host}, where it is still used")
+
+
+def _remove(unit: Unit, data: Data, cluster_name: str) -> str:
+    """Only the replica's user works inside its directory, because that user can create links there."""
+    _run(unit.host, SUDO, _STOP, unit.name)
+    directory = str(unit.directory)
+    if data is Data.KEEP:
+        return f"its key and data stay in {directory}"
+    if data is Data.DELETE:
+        _run(unit.host, AS_USER, _DELETE, directory)
+        _run(unit.host, SUDO, 'rmdir "$1/data" "$1" || true', directory)
+        return "its key and data were deleted"
+    aside = f"{directory}/data/{ASIDE}{cluster_name}"
+    _run(unit.host, AS_USER, _SET_ASIDE, directory, aside)
+    return f"its files were moved to {aside}"
+
+
+def _run(host: str, user: Sequence[str], script: str, *arguments: str) -> str:
+    return ssh.run(host, [*user, "sh", "-ec", script, "sh", *arguments], timeout_s=_TIMEOUT_S)

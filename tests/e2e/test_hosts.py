@@ -202,7 +202,7 @@ def test_a_divergence_damage_and_a_lost_quorum_are_repaired_by_following_the_adv
     network.type("bft cluster down prod --replica 1")
     as_root(network, 2, "for base in /var/lib/bft/*/data/base-*; do echo damage > $base; done")
     network.type("bft cluster up prod", code=ExitCode.DATA_DIRECTORY)
-    repair, _, start, *_ = advised(network.type("bft doctor prod"), "on 10.0.0.2 stopped")
+    repair, start = advised(network.type("bft doctor prod"), "on 10.0.0.2 stopped")
     network.type(f"{repair} && {start}")
     healthy(network)
 

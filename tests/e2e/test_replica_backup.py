@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,11 +14,18 @@ import pytest
 
 import bft
 from bft.client import connect
-from bft.errors import ExitCode
+from bft.errors import EnvironmentFailure, ExitCode
+from bft.ops.directory import ClusterDirectory, replicas_by_key
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines.hosts import CURRENT, REPLICAS, add_directories
+from bft.ops.progress import ignore
+from bft.ops.restore.backup import take_backup
+from bft.ops.running.lifecycle import NotReady
+from bft.ops.running.rolling_restart import require_execution
 from bft.replica.storage import data_copy
 from bft.replica.storage.records import RecordType
 from tests.e2e.harness import ROOT, ProcessCluster, kill, load, make, set_protocol, stop, wait_until
+from tests.unit.ops.reports import down, up
 
 pytestmark = pytest.mark.e2e
 
@@ -97,6 +105,45 @@ def test_a_backup_changes_nothing_in_the_replicas_directory(crashed: ProcessClus
     before = files()
     back_up(crashed, 1)
     assert files() == before
+
+
+@pytest.mark.parametrize("is_on_hosts", [False, True], ids=["local", "on hosts"])
+def test_one_command_backs_up_every_disk_that_is_left(crashed: ProcessCluster, tmp_path, monkeypatch, is_on_hosts):
+    whole = verified(crashed, *back_up(crashed, 1, 2))
+    for lost in (0, 3):
+        shutil.rmtree(crashed.replica(lost) / "data")
+    if is_on_hosts:
+        move_to_a_stand_in_host(crashed, tmp_path / "host", monkeypatch)
+    said = crashed.bft("backup", crashed.directory, "--from-disks", "--out", tmp_path / "saved")
+    files = sorted((tmp_path / "saved").iterdir())
+    assert [file.name for file in files] == ["replica-1.backup", "replica-2.backup"]
+    assert "warning: replica 3" in said
+    assert verified(crashed, *files)["root"] == whole["root"]
+
+
+def move_to_a_stand_in_host(cluster: ProcessCluster, host: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The `ssh` runs its command here, without sudo and with other paths.  test_hosts.py has real hosts."""
+    host.mkdir()
+    replicas = replicas_by_key(cluster.directory)
+    add_directories(cluster.directory, {key: path.name for key, path in replicas.items()})
+    for path in replicas.values():
+        path.rename(host / path.name)
+    edits = f"s|^sudo [^ ]* \\(--user=bft\\)*||; s|{REPLICAS}|{host}|g; s|{CURRENT}|{Path(sys.executable).parents[1]}|g"
+    (host / "ssh").write_text(f'#!/bin/sh\nfor last; do :; done\nsh -c "$(printf %s "$last" | sed \'{edits}\')"')
+    (host / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", str(host), prepend=os.pathsep)
+
+
+def test_a_backup_is_not_downloaded_without_room_for_it(crashed: ProcessCluster, tmp_path, monkeypatch) -> None:
+    reports = [up(replica, disk={"file_bytes": 1 << 60}) for replica in range(2)]
+    monkeypatch.setattr("bft.ops.restore.backup.observe", lambda _: [*reports, down(2), down(3)])
+    with pytest.raises(EnvironmentFailure, match="MiB are free"):
+        take_backup(crashed.directory, tmp_path / "backup")
+
+
+def test_a_cluster_that_executes_nothing_does_not_pass_for_restarted(crashed: ProcessCluster) -> None:
+    with pytest.raises(NotReady, match="did not execute a new request"):
+        require_execution(ClusterDirectory.open(crashed.directory), timeout_s=0.1, report=ignore)
 
 
 def test_two_partly_damaged_replicas_together_yield_a_complete_backup(crashed: ProcessCluster, tmp_path: Path) -> None:

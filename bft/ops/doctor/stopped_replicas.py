@@ -15,7 +15,7 @@ from typing import Final
 from bft.common.config import load_replica
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import plain
-from bft.errors import BftError, EnvironmentFailure
+from bft.errors import BftError, EnvironmentFailure, ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import launcher
 from bft.ops.machines.hosts import units_of
@@ -66,19 +66,20 @@ def explain_silence(cluster: ClusterDirectory, silent: Sequence[Observation]) ->
 def _on_host(cluster: ClusterDirectory, silent: Observation) -> Finding:
     replica = silent.id
     which = f"{quote(str(cluster.directory))} --replica {replica}"
-    remedy = f"read its log with `bft cluster logs {which}`"
+    read = f"read its log with `bft cluster logs {which}`"
+    correct = ""
+    if cluster.config.service != KEY_VALUE:
+        correct = f"; if the service crashes or hangs, change it to refuse that request, {advice_for(cluster).override}"
     try:
-        kind = Kind.UNREACHABLE
-        text = f"replica {replica} is silent: {Units(cluster).why_not_back(silent)}"
+        why = Units(cluster).why_not_back(silent)
     except EnvironmentFailure as error:
         return Finding(Kind.UNREACHABLE, replica, f"replica {replica} could not be examined: {error}")
     except ReplicaStopped as error:
-        kind = Kind.STOPPED
-        text = str(error)
-        remedy += f", and start it with `bft cluster up {which}`"
-    if cluster.config.service != KEY_VALUE:
-        remedy += f"; if the service crashes or hangs, change it to refuse that request, {advice_for(cluster).override}"
-    return Finding(kind, replica, text, remedy)
+        start = f"start it with `bft cluster up {which}`"
+        if error.exit_code is not ExitCode.FAILED:  # it has said what to do
+            return Finding(Kind.STOPPED, replica, str(error), f"then {start}")
+        return Finding(Kind.STOPPED, replica, str(error), f"{read}, and {start}{correct}")
+    return Finding(Kind.UNREACHABLE, replica, f"replica {replica} is silent: {why}", read + correct)
 
 
 def _data_of(directory: Path) -> Path:

@@ -11,6 +11,7 @@ import pytest
 from bft.common.codec import Examine
 from bft.ops.status import divergence
 from bft.protocol.parameters import Parameters
+from tests.unit.ops.reports import ADDRESS
 from tests.unit.replica.examined import Examined
 
 Lie = Callable[[Any], Any]
@@ -32,7 +33,7 @@ def explain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Explain:
             return answer if replica else lie(answer)
 
         monkeypatch.setattr(divergence, "ask_for_json", ask)
-        anything: Any = SimpleNamespace(parameters=Parameters(n=4))
+        anything: Any = SimpleNamespace(parameters=Parameters(n=4), located=[SimpleNamespace(client=ADDRESS)] * 4)
         return await by(anything, anything, [0, 1, 2, 3], **options)
 
     return explain

@@ -7,6 +7,7 @@ import pytest
 
 from bft.ops.running import halt
 from bft.ops.running.lifecycle import NotReady
+from bft.ops.status.advice import LOCAL
 from bft.ops.status.observation import Observation
 from bft_crypto.certificates import Role
 from tests.unit.ops.reports import PARAMETERS, down, up
@@ -19,6 +20,7 @@ class Resuming:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.released: set[str] = set()
+        self.executes = True
         self._observations: list[Observation] = []
         administrator = SimpleNamespace(subject=SimpleNamespace(role=Role.ADMIN))
         for name, stub in {
@@ -27,12 +29,18 @@ class Resuming:
             "check_certificate": lambda *_: None,
             "observe": lambda _, **__: self._observations,
             "_release": self._release,
+            "require_execution": self._require_execution,
+            "advice_for": lambda _: LOCAL,
             "_WAIT_MAX_S": 0,
         }.items():
             monkeypatch.setattr(halt, name, stub)
 
     async def _release(self, _cluster: object, _who: object, root: str) -> None:
         self.released.add(root)
+
+    def _require_execution(self, *_: object, **__: object) -> None:
+        if not self.executes:
+            raise NotReady("no request was executed", log_tail=())
 
     def succeeds(self, *observations: Observation) -> bool:
         self._observations = list(observations)
@@ -72,6 +80,11 @@ def test_a_busy_cluster_whose_replicas_are_at_different_batches_is_not_halted(re
 
 def test_resume_fails_if_states_differ_before_the_checkpoint(resuming: Resuming) -> None:
     assert not resuming.succeeds(*[up(replica, state_root=str(replica)) for replica in range(4)])
+
+
+def test_resume_fails_if_the_statuses_look_healthy_but_no_request_executes(resuming: Resuming) -> None:
+    resuming.executes = False
+    assert not resuming.succeeds(*map(up, range(4)))
 
 
 def test_resume_fails_without_a_quorum(resuming: Resuming) -> None:

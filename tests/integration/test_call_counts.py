@@ -48,13 +48,18 @@ async def fewest_calls(act: Callable[[], Awaitable[object]], nodes: Sequence[Nod
         if event == "call" and code.co_filename.startswith(_PACKAGES) and not code.co_name.endswith("comp>"):
             counts[-1] += 1
 
+    def all_have_passed(seq: int) -> bool:
+        """A bundle may have been split, and a replica that is one batch behind would lower the count."""
+        executed = {node.executor.last_executed for node in nodes}
+        return len(executed) == 1 and executed.pop() > seq
+
     for _ in range(8):
-        seq = nodes[0].executor.last_executed
+        seq = max(node.executor.last_executed for node in nodes)
         counts.append(0)
         sys.setprofile(on_event)
         try:
             await act()
-            while any(node.executor.last_executed <= seq for node in nodes):  # noqa: ASYNC110
+            while not all_have_passed(seq):  # noqa: ASYNC110
                 await asyncio.sleep(0)
             for _ in range(10):  # the last votes and replies
                 await asyncio.sleep(0)

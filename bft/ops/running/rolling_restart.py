@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from shlex import quote
 from typing import Final
 
@@ -268,21 +269,23 @@ def restart_together(
 def require_execution(cluster: ClusterDirectory, *, timeout_s: float, report: Report) -> None:
     """Raise NotReady unless the cluster executes a new request.  The replicas' statuses only suggest that it would."""
 
-    async def execute() -> None:
-        identity = administrator_of(cluster).directory
+    async def execute(identity: Path) -> None:
         async with connect(cluster.directory, identity=identity, timeout=timeout_s) as client:
             await client.next_offset()
 
     try:
-        asyncio.run(execute())
+        identity = administrator_of(cluster).directory
+    except BftError as error:  # local replicas can be restarted without a certificate
+        report(f"warning: could not check that the cluster executes requests: {error}")
+        return
+    try:
+        asyncio.run(execute(identity))
     except (NoQuorum, Timeout) as error:
         raise NotReady(
             f"the replicas have started, but did not execute a new request within {timeout_s:g} s; run `bft doctor "
             f"{quote(str(cluster.directory))}` for details",
             log_tail=(),
         ) from error
-    except BftError as error:  # the directory has no usable certificate
-        report(f"warning: could not check that the cluster executes requests: {error}")
 
 
 def release_to_override(

@@ -70,6 +70,10 @@ class ReplicatedState:
 
     # --- a batch
 
+    def due_ns_at(self, lead_ns: int) -> int | None:
+        """Return when a batch is needed even without a request.  See `ServiceTimers.due_ns_at`."""
+        return self.timers.due_ns_at(lead_ns)
+
     def pass_time(self, *, seq: int, time_ns: int, now_ns: int | None = None) -> None:
         """Start a batch: advance the time that readers see, and let the service do any work that is due.
 

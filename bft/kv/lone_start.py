@@ -7,6 +7,8 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final, TypeVar, cast
 
+from bft.protocol.contract.authorship import is_authors
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 _WARNING: Final = (
@@ -36,10 +38,10 @@ def warns_of_lone_start(method: F) -> F:
 
 
 def _level_of_user() -> int:
-    """Return the `stacklevel` at which this function's caller finds the nearest frame outside bft."""
+    """Return the `stacklevel` at which this function's caller finds the nearest frame of the user's code."""
     level = 0
     frame = inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__", "").startswith("bft."):
+    while frame is not None and not is_authors(frame.f_code.co_filename):
         frame = frame.f_back
         level += 1
     return level

@@ -6,7 +6,6 @@ None of this information reaches clients or the replicated state.
 import os
 import signal
 import sys
-import sysconfig
 import threading
 import time
 from collections import Counter
@@ -22,11 +21,11 @@ import structlog
 from msgspec.structs import replace
 
 from bft.common.config.status import Failures
-from bft.common.releases.search_path import BFT_FOLDER
 from bft.errors import ServiceError
 from bft.execution.activity import Activity, Occasion, name_of
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.trace import OPERATION_BYTES
+from bft.protocol.contract.authorship import Origin, is_authors, origin_of
 from bft.protocol.messagepack import pack, typed_reader
 
 STACK_SIGNAL: Final = signal.SIGUSR2  # makes a replica log where it is, even if the service blocks all threads
@@ -39,7 +38,6 @@ _LOOK_S: Final = 0.5
 _LOOKS: Final = 6  # consecutive checks that must find the same request; a paused process makes no checks
 _TEXT_MAX: Final = 200
 _FRAMES: Final = 4
-_OURS: Final = f"{BFT_FOLDER}{os.sep}"
 _read_record: Final = typed_reader(tuple[Activity, int, bool, int])
 _log = structlog.get_logger()
 
@@ -194,11 +192,6 @@ def _where(frames: Iterable[tuple[FrameType, int]]) -> str:
 
 def place_in(stack: list[tuple[str, int]]) -> str:
     """Format the innermost frames of a stack that belong to the service or, if none does, the innermost frames."""
-    inside = list(dropwhile(lambda each: not each[0].startswith(_OURS), stack))
-    own = [(file, line) for file, line in inside if not file.startswith(_OURS) and not _is_standard(file)]
+    inside = list(dropwhile(lambda each: origin_of(each[0]) is not Origin.FRAMEWORK, stack))
+    own = [(file, line) for file, line in inside if is_authors(file)]
     return " > ".join([f"{PurePath(file).name}:{line}" for file, line in (own or stack)[-_FRAMES:]])
-
-
-def _is_standard(file: str) -> bool:
-    """Check whether a file belongs to the standard library, whose directory may also contain installed packages."""
-    return file.startswith(("<", sysconfig.get_path("stdlib"))) and "-packages" not in file

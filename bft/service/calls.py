@@ -32,7 +32,6 @@ from bft.protocol.values.newer_values import as_json, has_received_newer, holds_
 from bft.protocol.values.python_values import require_python_type
 from bft.protocol.values.scalars import SCALARS, Writer, scalar_writer, with_scalars, writer_for
 from bft.protocol.values.schema import Mismatch, Schema, summary_of, without_later_fields
-from bft.service.usage import earlier_member
 
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
@@ -64,7 +63,6 @@ class Method:
         if retired is not None:
             require_version(retired, f"`retired` of {function.__name__}")
         self.function: Final[Callable[..., Any]] = function
-        self._replaces: Final = type(earlier_member(function))  # for the release check
         self.since: Final = since
         self.retired: Final = retired
         self.__doc__ = function.__doc__

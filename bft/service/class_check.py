@@ -40,8 +40,6 @@ def class_warnings(service: type[StateMachine]) -> Iterator[str]:
         where = f"{service.__name__}.{name}"
         if isinstance(member, Method | Index) and 0 < (member.retired or 0) < member.since:
             yield f"{where} exists in no version: `retired` must be later than `since`"
-        if isinstance(member, Method) and issubclass(member._replaces, Method | Table | Topic | Index):  # noqa: SLF001 (not for a service)
-            yield f"{where} is declared twice, and only the second one exists: rename one of them"
         if name in used or not isfunction(member) or hasattr(StateMachine, name):
             continue
         if meant := get_close_matches(name, default_hooks, n=1, cutoff=0.72):

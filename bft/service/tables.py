@@ -152,8 +152,10 @@ class Table(Generic[K, V]):
             data = ctx.store.get(self._key(ctx, key))
             self._charge_key(ctx)
             if data is None:
+                if ctx._observer:
+                    ctx._observer.on_read(self, key, default)
                 return default
-            return self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
+            return self._current(ctx, key, data) if self._steps or ctx._observer else self.rows.read(ctx, data)
         finally:
             resume_counting(limit)
 
@@ -191,6 +193,8 @@ class Table(Generic[K, V]):
             else:
                 ctx.store.put(self._key(ctx, key), self.rows.encode(ctx, row))
             self._charge_key(ctx)
+            if ctx._observer:
+                ctx._observer.on_write(self, key, row)
         finally:
             resume_counting(limit)
 
@@ -203,6 +207,8 @@ class Table(Generic[K, V]):
             self._move_entries(ctx, place, old, {})
         existed = ctx.store.delete(place)
         self._charge_key(ctx)
+        if ctx._observer:
+            ctx._observer.on_write(self, key, None)
         return existed
 
     # --- ranges
@@ -227,7 +233,7 @@ class Table(Generic[K, V]):
         for place, data in rows:
             self._charge_key(ctx)
             key = self._key_in(place[len(self._prefix) :])
-            yield key, self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
+            yield key, self._current(ctx, key, data) if self._steps or ctx._observer else self.rows.read(ctx, data)
 
     @uncounted
     def page(
@@ -300,8 +306,13 @@ class Table(Generic[K, V]):
         generation, json = split_stamp(data)
         row = self.rows.read(ctx, json)
         missed = [each for each in self._migrations if generation < each.since <= ctx.version]
-        if not missed:
-            return row
+        if missed:
+            row = self._converted(ctx, key, row, generation, missed)
+        if ctx._observer:
+            ctx._observer.on_read(self, key, row)
+        return row
+
+    def _converted(self, ctx: ReadContext, key: K, row: V, generation: int, missed: list[Migration[K, V]]) -> V:
         before = self._values_of(ctx, row, generation)
         for migration in missed:
             ctx.store.charge(ctx.store.rules.prices.migrated_row)
@@ -450,6 +461,8 @@ class Index(Generic[T, K, V]):
         Raises ApplicationError `duplicate` if several rows have the value.
         """
         start = self._prefix + self._encoded(ctx, value)
+        if ctx._observer and value is not None:
+            ctx._observer.on_search(self, value if isinstance(value, tuple) else (value,), is_whole=True)
         found = list(self._rows(ctx, start, start[:-1] + b"\x01", limit=2, reverse=False))
         if len(found) > 1:
             raise TypedRefusal.AMBIGUOUS.error(index=self.name)
@@ -507,7 +520,10 @@ class Index(Generic[T, K, V]):
         if value is None:
             ctx.store.charge(ctx.store.rules.prices.index_part)
             return None
-        return self._encoded(ctx, value)
+        encoded = self._encoded(ctx, value)
+        if ctx._observer:
+            ctx._observer.on_index_entry(self, value)
+        return encoded
 
     def _holds(self, ctx: ReadContext, value: bytes) -> bool:
         """Return whether any row has this encoded value."""
@@ -538,6 +554,8 @@ class Index(Generic[T, K, V]):
 
     def _range(self, ctx: ReadContext, leading: tuple[object, ...], start: object, stop: object) -> tuple[bytes, bytes]:
         shared = self._prefix + self._parts(ctx, leading)
+        if ctx._observer:
+            ctx._observer.on_search(self, leading, is_whole=False)
         first = b"" if start is None else self._parts(ctx, (start,))
         end = b"\xff" if stop is None else self._parts(ctx, (stop,))
         if start is not None or stop is not None:

@@ -2,21 +2,10 @@
 
 from collections.abc import Callable
 from functools import wraps
-from inspect import currentframe, signature
-from traceback import walk_stack
+from inspect import signature
 from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
-
-
-def earlier_member(method: object) -> object:
-    """Return what the class that is being defined already has under a method's name, or None."""
-    qualified_name = getattr(method, "__qualname__", "")
-    owner, _, name = qualified_name.rpartition(".")
-    for frame, _ in walk_stack(currentframe()):
-        if frame.f_code.co_qualname == owner:
-            return frame.f_locals.get(name)
-    return None
 
 
 def used_as(example: str) -> Callable[[F], F]:

@@ -1,6 +1,8 @@
 """An author saves her service again and again while one `bft dev` is running."""
 
 import json
+import socket
+import string
 import subprocess
 import sys
 import urllib.error
@@ -13,6 +15,8 @@ from typing import Any
 import pytest
 
 import bft
+from bft.cli.dev.source import Source
+from bft.common.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until
@@ -195,6 +199,21 @@ def test_calls_during_saves_are_executed_once_while_a_timer_is_always_due(author
     assert author.texts() == list(map(str, range(sent)))
 
 
+def test_saves_are_noticed_without_inotify_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def exhausted(*_: object, **__: object) -> Iterator[None]:
+        raise OSError("OS file watch limit reached")
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr(sys, "dont_write_bytecode", sys.dont_write_bytecode)
+    monkeypatch.setattr("bft.cli.dev.source.watch", exhausted)
+    (tmp_path / "notes.py").write_text(SOURCE)
+    changes = Source("notes:Notes", {}, print).watch()
+    next(changes)
+    (tmp_path / "notes.py").write_text(SOURCE + "# saved")
+    assert next(changes)
+
+
 def test_a_second_file_is_reloaded_too(author: Author) -> None:
     (author.folder / "marks.py").write_text("MARK = '!'")
     author.save("from marks import MARK\n" + SOURCE.replace("offset, text", "offset, text + MARK"))
@@ -220,6 +239,62 @@ def test_nondeterminism_is_reported_at_the_first_call(author: Author) -> None:
     assert ("ctx.offset" in author.shown, author.texts()) == (True, [])
 
 
+def test_a_result_a_write_or_an_event_that_depends_on_the_hash_seed_fails_the_call(author: Author) -> None:
+    joined = "''.join({*text})"
+    source = SOURCE.replace(RETURN, f"return int.from_bytes({joined}.encode()) % 10**9 if text[0] == 'r' else 0")
+    source = source.replace("offset, text)", f"offset, {joined} if text[0] == 'w' else text)")
+    source = source.replace('"all", text)', f"'all', {joined} if text[0] == 'e' else text)")
+    author.save(source)
+    for first, part in (("r", "result"), ("w", "writes"), ("e", "events")):
+        author.bft(f"call add text={first}{string.ascii_letters}", ExitCode.FAILED)
+        assert f"another hash seed and time zone has the {part}" in author.shown
+    assert author.texts() == []
+
+
+def test_savepoints_and_refusals_work_in_the_second_process_too(author: Author) -> None:
+    attempt = """try:
+            with ctx.atomic():
+                self.notes.put(ctx, 0, "undone")
+                self.added.emit(ctx, "x" * 10_000, text)
+        except ApplicationError as error:
+            self.notes.put(ctx, 0, f"{error.code} {ctx.grants_of('bob').holds('editor')}")
+        """
+    author.save(SOURCE.replace(RETURN, attempt + RETURN))
+    author.bft("call add text=milk")
+    assert author.texts() == ["bad_event True", "milk"], author.shown
+
+
+def test_a_running_program_continues_after_a_restart_and_no_call_is_repeated(author: Author) -> None:
+    with bft.sync.connect(author.cluster.directory, timeout=120) as client:
+        for text in (b"a", b"b", b"c"):
+            client.call(b'["add",{"text":"%s"}]' % text)
+            if text != b"c":
+                author.start()
+    assert author.texts() == ["a", "b", "c"]
+
+
+def test_a_taken_port_gives_a_new_cluster_with_the_same_data(author: Author) -> None:
+    author.bft("call add text=milk")
+    author.kill()
+    address = load_cluster(author.cluster.directory).replicas[0].admin
+    with socket.create_server((address.host, address.port)):
+        author.start()
+    assert ("restart the programs" in author.shown, author.texts()) == (True, ["milk"])
+
+
+@pytest.mark.parametrize("at", ["ctx.now + timedelta(minutes=15)", "ctx.time_ns + 900 * 10**9"], ids=["date", "clock"])
+def test_skipping_time_runs_the_timers_that_become_due(author: Author, at: str) -> None:
+    source = "from datetime import timedelta\n" + SOURCE.replace("ctx.now, number", f"{at}, number")
+    author.save(source)
+    author.bft(f"call remove number={author.bft('call add text=milk')}")
+    author.bft("dev --skip PT5M")
+    assert author.texts() == ["milk"]
+    author.bft("dev --skip PT10M")
+    assert author.texts() == []
+    author.save(source + "# saved")
+    assert author.texts() == []
+
+
 @pytest.mark.slow
 def test_an_endless_loop_is_interrupted_so_that_its_correction_is_loaded(author: Author) -> None:
     author.bft("call add text=milk")
@@ -238,7 +313,8 @@ def test_subscribers_continue_after_an_earlier_call_has_come_to_emit_more_events
 
 def test_a_renamed_argument_keeps_its_values(author: Author) -> None:
     author.bft("call add text=milk")
-    author.save(SOURCE.replace(" text", " word").replace("[text", "[word").replace("def words", "def texts"))
+    shown = author.save(SOURCE.replace(" text", " word").replace("[text", "[word").replace("def words", "def texts"))
+    assert "earlier calls of add now pass their `text` as `word`" in shown
     assert author.texts() == ["milk"]
 
 

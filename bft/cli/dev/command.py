@@ -3,11 +3,14 @@
 import io
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
+import msgspec
 
 from bft.cli.calls import as_client
 from bft.cli.gateways import needing_extra
@@ -19,14 +22,31 @@ if TYPE_CHECKING:
     from bft.common.config.settings import Option
 
 
+_SKIP_MAX: Final = timedelta(days=3653)
+
+
 def _grants(_ctx: click.Context, _parameter: click.Parameter, words: tuple[str, ...]) -> list[tuple[str, str]]:
     if not all("=" in word for word in words):
         raise click.BadParameter("expected NAME=ROLE, such as alice=librarian")
     return [word.partition("=")[::2] for word in words]
 
 
-@click.command(epilog=examples("bft dev library:Library", "bft dev library:Library --grant alice=librarian"))
-@click.argument("service", metavar="MODULE:CLASS")
+def _duration(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> timedelta | None:
+    if text is None:
+        return None
+    with suppress(msgspec.ValidationError):
+        duration = msgspec.convert(text, timedelta)
+        if timedelta(0) < duration <= _SKIP_MAX:
+            return duration
+    raise click.BadParameter(f"expected a duration of up to ten years, such as PT15M or P7D, got {text!r}")
+
+
+@click.command(
+    epilog=examples(
+        "bft dev library:Library", "bft dev library:Library --grant alice=librarian", "bft dev --skip PT15M"
+    )
+)
+@click.argument("service", metavar="MODULE:CLASS", required=False)
 @cluster_option(
     "The directory for its keys and data, which clients connect to.",
     name="directory",
@@ -47,8 +67,14 @@ def _grants(_ctx: click.Context, _parameter: click.Parameter, words: tuple[str, 
 @click.option("--port", type=click.IntRange(1, 65535), help="The port of the page.  [default: 8000, or a free one]")
 @as_client
 @click.option("--reset", is_flag=True, help="Forget all earlier calls, and start without data.")
+@click.option(
+    "--skip",
+    metavar="DURATION",
+    callback=_duration,
+    help="In a second terminal, without MODULE:CLASS: move the clocks forward, as in PT15M, and run due timers.",
+)
 def dev(
-    service: str,
+    service: str | None,
     *,
     directory: Path,
     grants: list[tuple[str, str]],
@@ -56,6 +82,7 @@ def dev(
     port: int | None,
     identity: str,
     reset: bool,
+    skip: timedelta | None,
 ) -> None:
     """Run your service from the current directory, and reload it whenever you save. Stop it with Ctrl-C.
 
@@ -66,14 +93,17 @@ def dev(
     This is a single replica that listens on loopback. It tolerates no fault, so use it only for development.
     """
     require_linux()
+    if skip is not None and service is None:
+        _skip(directory, identity, skip)
+        return
+    if skip is not None or service is None:
+        raise click.UsageError("specify either MODULE:CLASS, or --skip for a `bft dev` that is already running")
     with needing_extra("dev"):
-        from bft.cli.dev.server import Options, page_port, serve
+        from bft.cli.dev.server import Options, serve
         from bft.cli.dev.terminal import configure_logging, exit_at_signals
 
-    if find_spec("aiohttp") and find_spec("jwt") and find_spec("swagger_ui"):
-        port = port or page_port()
-    else:
-        port = None
+    has_page = all(map(find_spec, ("aiohttp", "jwt", "swagger_ui")))
+    if not has_page:
         click.echo(f"for a page in the browser, {installation_advice('dev,http')}")
     configure_logging()
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -85,7 +115,18 @@ def dev(
         service_options=service_options,
         grants=grants,
         identity=identity,
+        has_page=has_page,
         port=port,
         reset=reset,
     )
     serve(options, click.echo)
+
+
+def _skip(directory: Path, identity: str, duration: timedelta) -> None:
+    from bft.cli.dev.skipped_time import skip
+    from bft.client.sync import connect
+
+    with connect(directory, identity=identity) as client:
+        ahead = skip(directory, duration)
+        client.next_offset()  # the batch of this request begins with the timers that are now due
+    click.echo(f"the service's date is now {datetime.now(UTC) + ahead:%Y-%m-%d %H:%M:%S} UTC")

@@ -5,8 +5,8 @@ import sys
 from types import FrameType
 from typing import Final
 
-from bft.cli.dev.terminal import is_authors
 from bft.execution.activity import Activity
+from bft.protocol.contract.authorship import Origin, origin_of
 
 _CALL_S: Final = 5.0  # of CPU time, so that a breakpoint can last for any time
 _RETRY_S: Final = 0.01
@@ -24,6 +24,6 @@ def limit_cpu_time(activity: Activity | None) -> None:
 
 def _interrupt(_number: int, frame: FrameType | None) -> None:
     sys.setprofile(None)  # otherwise nearly every signal would arrive in the check for nondeterminism
-    if frame is not None and is_authors(frame.f_code.co_filename):  # the store must not be left halfway
+    if frame is not None and origin_of(frame.f_code.co_filename) is Origin.AUTHOR:  # never halfway through the store
         limit_cpu_time(None)
         raise EndlessCall(f"interrupted after {_CALL_S:g} s of CPU time, because it would stop a real cluster")

@@ -8,6 +8,7 @@ import msgspec.json
 from msgspec import Struct
 
 from bft.errors import DataDirectoryError
+from bft_crypto import files
 
 HISTORY_FILE: Final = "calls.jsonl"
 
@@ -23,6 +24,7 @@ class Step(Struct, frozen=True):
     operation: bytes | None = None  # None for timers
     client: bytes = b""
     client_name: str = ""
+    cluster: str = ""  # whose sequence number it has
 
 
 class History:
@@ -39,6 +41,13 @@ class History:
             self.steps: Final = msgspec.json.Decoder(Step).decode_lines(complete)
         except msgspec.DecodeError as error:
             raise DataDirectoryError(f"could not read {path}: {error}; move it away to start without data") from error
+
+    def forget_after(self, cluster: str, seq: int) -> None:
+        """Remove the steps of later batches, which the replica executes again because it was stopped abruptly."""
+        kept = [step for step in self.steps if step.cluster != cluster or step.seq <= seq]
+        if len(kept) < len(self.steps):
+            files.replace(self._path, msgspec.json.Encoder().encode_lines(kept), mode=0o644)
+            self.steps[:] = kept
 
     def add(self, step: Step) -> None:
         with self._path.open("ab") as file:

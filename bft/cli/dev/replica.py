@@ -8,21 +8,24 @@ import sys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bft.cli.dev.history import HISTORY_FILE, History
 from bft.cli.dev.source import Source
 from bft.cli.dev.state import DevState
-from bft.cli.dev.terminal import exit_at_signals
-from bft.common.config import load_replica
+from bft.cli.dev.terminal import exit_at_signals, silenced
+from bft.cli.dev.twin import Twin
+from bft.common.config import ReplicaConfig, load_replica
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.replica import Durability
 from bft.common.releases.child import Parent
+from bft.execution.governance.policy import Policy
 from bft.ops.directory import replica_directory
 from bft.ops.progress import Report
 from bft.protocol.contract.state_machine import StateMachine
 from bft.replica.node import Node
+from bft.replica.storage.recent_results import forget_results
 
 CHECKPOINT_INTERVAL: Final = 2  # so that the next checkpoint is never far
 _POLL_S: Final = 0.005
@@ -31,6 +34,7 @@ _POLL_S: Final = 0.005
 def run_version(
     source: Source,
     directory: Path,
+    policy: Policy | None,
     page: Callable[[], AbstractAsyncContextManager[None]],
     report: Report,
     parent: Parent,
@@ -38,22 +42,32 @@ def run_version(
     """Load the source and send its warnings.  Start at the parent's first message, and stop at its second."""
     exit_at_signals()
     sys.stdin = open(0, closefd=False)  # noqa: SIM115 (multiprocessing has closed it, but a breakpoint needs it)
-    service, warnings = source.load()
+    load = partial(source.load, source.release())  # the files may change again before the second process reads them
+    twin = Twin(load)
+    service, warnings = load()
     parent.send(warnings)
     parent.receive()
     try:
-        asyncio.run(_serve(_with_open_topics(service), directory, page(), report, parent))
+        config = _config_in(directory)
+        state = DevState(_with_open_topics(service), directory, config.cluster.cluster, report)
+        asyncio.run(_serve(config, state, partial(state.rebuild, twin, policy), page(), report, parent))
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
 
 
 async def _serve(
-    service: StateMachine, directory: Path, page: AbstractAsyncContextManager[None], report: Report, parent: Parent
+    config: ReplicaConfig,
+    state: DevState,
+    rebuild: Callable[[], str],
+    page: AbstractAsyncContextManager[None],
+    report: Report,
+    parent: Parent,
 ) -> None:
-    state = DevState(service, History(directory / HISTORY_FILE), report)
-    node = _new_node(directory, state)
+    forget_results(config.data)  # after an abrupt stop, other code may repeat the last batches
+    with silenced():
+        node = Node(config, make_state=lambda _: state)
     node.bind()
-    summary = state.rebuild()
+    summary = rebuild()
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(node.run())
         async with page:
@@ -92,8 +106,8 @@ def _with_open_topics(service: StateMachine) -> StateMachine:
     return service
 
 
-def _new_node(directory: Path, state: DevState) -> Node:
-    """Create the replica as one of the built-in service, so that it leaves the choice of the code to `state`."""
+def _config_in(directory: Path) -> ReplicaConfig:
+    """Configure the replica as one of the built-in service, so that it leaves the choice of the code to its state."""
     config = load_replica(replica_directory(directory, 0), {})  # the environment could make it listen elsewhere
     cluster = replace(config.cluster, service=KEY_VALUE, release="", service_options={})
-    return Node(replace(config, cluster=cluster, durability=Durability.OS), make_state=lambda _: state)
+    return replace(config, cluster=cluster, durability=Durability.OS)

@@ -12,9 +12,11 @@ from typing import Final
 
 from bft.cli.dev.history import HISTORY_FILE
 from bft.cli.dev.replica import CHECKPOINT_INTERVAL, run_version
+from bft.cli.dev.skipped_time import SKIPPED_FILE
 from bft.cli.dev.source import NotLoaded, Source
 from bft.cli.dev.terminal import end_children, silenced
 from bft.client.identity import DEVELOPMENT_MARKER
+from bft.common.config import load_cluster
 from bft.common.config.settings import Option
 from bft.common.releases.child import Child, ChildFailed
 from bft.errors import ApplicationError, ConfigurationError, InvalidArgument
@@ -29,8 +31,10 @@ from bft.protocol.contract.grants import ALL_TABLES, ROOT
 from bft.protocol.rules.versions import NEWEST
 from bft.replica.storage.directory import DirectoryLock
 from bft.replica.storage.scratch import scratch_directory
+from bft_crypto import files
 
 _PAGE_PORT: Final = 8000
+_PAGE_PORT_FILE: Final = "page-port"
 _READER: Final = "table-reader"
 
 
@@ -43,7 +47,8 @@ class Options:
     service_options: Mapping[str, Option]
     grants: Sequence[tuple[str, str]]  #: names and their roles; if there are none, every client has every role
     identity: str  #: of the gateway
-    port: int | None  #: of the gateway, or None for no gateway
+    has_page: bool  #: whether to run the gateway
+    port: int | None  #: of the gateway, if the author has chosen one
     reset: bool
 
 
@@ -52,12 +57,14 @@ def serve(options: Options, report: Report) -> None:
     policy = _policy(options.grants)
     source = Source(options.service, options.service_options, report)
     directory = options.directory
-    page = _page(options)
     with ExitStack() as stack:
         stack.callback(_claim(directory).release)
+        port = (options.port or _page_port(directory)) if options.has_page else None
+        page = _page(options, port)
         stack.callback(end_children)
         if options.reset:
             (directory / HISTORY_FILE).unlink(missing_ok=True)
+            (directory / SKIPPED_FILE).unlink(missing_ok=True)
         report("for development only: this is a single replica, which tolerates no fault")
         running: Child | None = None
         for has_changed in source.watch():
@@ -65,15 +72,16 @@ def serve(options: Options, report: Report) -> None:
                 running.receive()  # raises the error that has ended it
             if not has_changed:
                 continue
-            new = Child(partial(run_version, source, directory, page, report))
+            new = Child(partial(run_version, source, directory, None if running else policy, page, report))
             if not _has_loaded(new, source, report):
                 new.close()
                 report("not loaded: correct the file and save it; no data is lost")
                 continue
             if running is None:
-                _found(options, policy, source.digest)
+                if not _can_continue(options, report):
+                    _found(options, policy, source.digest)
                 _order(new, "start")
-                _report_ready(options, report)
+                _report_ready(directory, port, report)
             else:
                 _order(running, "stop")
                 running.close()
@@ -95,27 +103,50 @@ def _order(version: Child, step: str) -> None:
     version.receive()
 
 
-def _page(options: Options) -> Callable[[], AbstractAsyncContextManager[None]]:
-    if options.port is None:
+def _page(options: Options, port: int | None) -> Callable[[], AbstractAsyncContextManager[None]]:
+    if port is None:
         return nullcontext
     from bft.cli.dev.page import serving_page
 
-    return partial(serving_page, options.directory, options.identity, f"127.0.0.1:{options.port}")
+    return partial(serving_page, options.directory, options.identity, f"127.0.0.1:{port}")
 
 
-def _report_ready(options: Options, report: Report) -> None:
-    if options.port is not None:
-        report(f"try it in a browser: http://127.0.0.1:{options.port}/")
-    report(f"ready; in another terminal, run: export BFT_CLUSTER={quote(str(options.directory))}")
+def _report_ready(directory: Path, port: int | None, report: Report) -> None:
+    if port is not None:
+        report(f"try it in a browser: http://127.0.0.1:{port}/")
+    report(f"ready; in another terminal, run: export BFT_CLUSTER={quote(str(directory))}")
 
 
-def page_port() -> int:
-    """Return the usual port for the page or, if another program has it, a free one."""
+def _page_port(directory: Path) -> int:
+    """Return the page's earlier or usual port or, if another program has that, a free one."""
+    path = directory / _PAGE_PORT_FILE
+    port = int(path.read_text()) if path.exists() else _PAGE_PORT
+    if not _is_free(port):
+        port = free_base_port(1, kinds=1)
+        files.replace(path, b"%d" % port, mode=0o644)
+    return port
+
+
+def _is_free(port: int) -> bool:
     try:
-        socket.create_server(("127.0.0.1", _PAGE_PORT)).close()
+        socket.create_server(("127.0.0.1", port)).close()
     except OSError:
-        return free_base_port(1, kinds=1)
-    return _PAGE_PORT
+        return False
+    return True
+
+
+def _can_continue(options: Options, report: Report) -> bool:
+    """Return whether the directory has a cluster that this run can keep, so that running programs find it again."""
+    if not (options.directory / CLUSTER_FILE).exists():
+        return False
+    config = load_cluster(options.directory)
+    (entry,) = config.replicas
+    is_free = all(_is_free(address.port) for address in (entry.peer, entry.client, entry.admin))
+    if is_free and config.service == options.service and config.versions.bft == NEWEST:
+        return True
+    cause = "the service's name or bft has changed" if is_free else "another program has its ports"
+    report(f"note: this is a new cluster with the same data, because {cause}; restart the programs that use it")
+    return False
 
 
 def _claim(directory: Path) -> DirectoryLock:
@@ -124,7 +155,7 @@ def _claim(directory: Path) -> DirectoryLock:
         found = "belongs to a real cluster" if (directory / CLUSTER_FILE).exists() else "contains other files"
         raise ConfigurationError(f"nothing was changed: {directory} {found}; specify a new directory with --cluster")
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    (directory / DEVELOPMENT_MARKER).write_text("`bft dev` replaces the cluster in this directory at each start.\n")
+    (directory / DEVELOPMENT_MARKER).write_text("`bft dev` may replace the cluster in this directory.\n")
     return DirectoryLock.acquire(directory, rule="stop that `bft dev`, or specify another directory with --cluster")
 
 

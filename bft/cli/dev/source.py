@@ -2,7 +2,9 @@
 
 import importlib
 import sys
+import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -53,7 +55,7 @@ class Source:
     def watch(self) -> Iterator[bool]:
         """Yield whether the source has changed: now, after each save, and at least once a second."""
         watched = self._folder / top_level_of(self._name) if self._is_package else self._folder
-        events = watch(watched, recursive=self._is_package, rust_timeout=_LOOK_MS, yield_on_timeout=True)
+        events = _events(watched, recursive=self._is_package)
         previous = None
         while True:
             current = self._read()
@@ -63,7 +65,7 @@ class Source:
 
     def _read(self) -> tuple[Release | None, dict[str, Release | None]]:
         """Return the release, and the modules beside it that it imports, directly or through each other."""
-        release = find_release(self._name, self._folder)
+        release = self.release()
         libraries: dict[str, Release | None] = {}
         waiting = [release]
         while waiting:
@@ -74,12 +76,16 @@ class Source:
                 waiting.append(libraries[name])
         return release, libraries
 
-    def load(self) -> tuple[StateMachine, list[str]]:
-        """Import the source into this process, and return the service with its warnings.  Raises NotLoaded."""
+    def release(self) -> Release | None:
+        """Read the service's files as they are now."""
+        return find_release(self._name, self._folder)
+
+    def load(self, release: Release | None) -> tuple[StateMachine, list[str]]:
+        """Import a release of the source into this process; return the service and its warnings.  Raises NotLoaded."""
         importlib.invalidate_caches()
         try:
             # In place, so that every traceback names the files that the author edits.
-            code = LoadedService(self._name, find_release(self._name, self._folder), in_place=True)
+            code = LoadedService(self._name, release, in_place=True)
             defects, warnings = check_release(code.release, code.cls)
             if reasons := code.objections or defects:
                 raise NotLoaded(f"error: {reasons[0]}")
@@ -93,3 +99,12 @@ class Source:
             if line not in self._warnings:
                 self._report(f"warning: {line}")
         self._warnings = warnings
+
+
+def _events(folder: Path, *, recursive: bool) -> Iterator[object]:
+    """Yield after each change in the folder, and at least once a second."""
+    with suppress(OSError):  # for example, an editor has used up the user's inotify watches
+        yield from watch(folder, recursive=recursive, rust_timeout=_LOOK_MS, yield_on_timeout=True)
+    while True:
+        time.sleep(_LOOK_MS / 1000)
+        yield None

@@ -5,101 +5,127 @@ Sessions are not touched, so clients continue.
 """
 
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from itertools import groupby
-from typing import Any, Final
+from pathlib import Path
+from typing import Final, TypeVar
 
 import msgspec.json
 from msgspec.structs import replace
 
 from bft.cli.dev.cpu_limit import EndlessCall, limit_cpu_time
-from bft.cli.dev.history import History, Step
+from bft.cli.dev.history import HISTORY_FILE, History, Step
+from bft.cli.dev.skipped_time import skipped_ns
 from bft.cli.dev.terminal import call_line, silenced, traceback_of
+from bft.cli.dev.twin import Twin
 from bft.client.typed.interface import Interface
 from bft.errors import ApplicationError
 from bft.execution.governance.policy import Policy
 from bft.execution.governance.versions import Versions
+from bft.execution.replicated_state import ReplicatedState
+from bft.execution.workspace import Workspace
 from bft.ops.progress import Report
 from bft.protocol.contract.canonical import call_in
 from bft.protocol.contract.results import is_ok
-from bft.protocol.contract.state_machine import ReadContext, StateMachine
+from bft.protocol.contract.state_machine import Context, ReadContext, StateMachine
 from bft.protocol.contract.users import for_user
 from bft.protocol.rules.versions import NEWEST
-from bft.testing.checked_state import CheckedState
+from bft.testing.checks import Checks
+
+T = TypeVar("T")
 
 _SHOWN_FAILURES_MAX: Final = 10
 _policy_of: Final = cache(Policy.decode)
 
 
-class DevState(CheckedState):
-    """Call `rebuild` once the replica has been created."""
+class _NewCalls(Checks):
+    """Checks each call, also against the second process, and passes its result on."""
 
-    def __init__(self, service: StateMachine, history: History, report: Report) -> None:
+    def __init__(
+        self, workspace: Workspace, twin: Twin, on_result: Callable[[ReadContext, bytes, bytes], None]
+    ) -> None:
+        super().__init__(workspace.calls)
+        self._workspace: Final = workspace
+        self._twin: Final = twin
+        self._on_result: Final = on_result
+
+    def run(self, function: Callable[..., T], arguments: tuple[object, ...]) -> T:
+        service = self._calls.service
+        checked = partial(super().run, function, arguments)
+        if self._calls.has_hooks or function not in (service.apply, service.query, service.on_due):
+            return checked()
+        result: T = self._twin.run(self._workspace, function.__name__, checked, arguments)
+        return result
+
+    def on_result(self, context: ReadContext, operation: bytes, result: bytes) -> None:
+        self._on_result(context, operation, result)
+
+
+class DevState(ReplicatedState):
+    """Call `rebuild` once the replica has been created.  Until then, nothing is checked, shown or recorded."""
+
+    def __init__(self, service: StateMachine, directory: Path, cluster: str, report: Report) -> None:
         super().__init__(service)
         self.in_force.known_versions = Versions(NEWEST, sys.maxsize)  # the saved state may have any version
-        self._history: Final = history
+        self._directory: Final = directory
+        self._cluster: Final = cluster
+        self._history: Final = History(directory / HISTORY_FILE)
         self._report: Final = report
+        self._skipped_ns = skipped_ns(directory)
+        self._renames: Final[set[str]] = set()
         self._highest_offset = 0  # during a rebuild: subscribers accept no event that lies beyond the position
-        self._answer: Final = self.reads.answer
-        self.reads.answer = self._answer_and_show  # type: ignore[method-assign]
 
     # --- new calls
 
-    def _answer_and_show(self, context: ReadContext, operation: bytes) -> bytes:
-        result = self._answer(context, operation)
+    def _on_result(self, context: ReadContext, operation: bytes, result: bytes) -> None:
+        if isinstance(context, Context) and is_ok(result):
+            step = replace(self._here(), operation=operation, client=context.client, client_name=context.client_name)
+            self._history.add(replace(step, offset=context.offset - 1))
         if not operation.startswith(b'["$'):  # bft's own queries
             self._report(call_line(context.client_name, operation, result))
-        return result
+
+    def due_ns_at(self, lead_ns: int) -> int | None:
+        due_ns = super().due_ns_at(lead_ns)
+        return due_ns and max(0, due_ns - self._skipped_ns)
 
     def pass_time(self, *, seq: int, time_ns: int, now_ns: int | None = None) -> None:
+        """Run both clocks ahead.  The batch's date is of no use for that, because it includes earlier skips."""
         offset = self.position.offset
-        super().pass_time(seq=seq, time_ns=time_ns, now_ns=now_ns)
-        if self.position.offset != offset:
+        self._skipped_ns = skipped_ns(self._directory)
+        now_ns = max(self.position.now_ns, time.time_ns() + self._skipped_ns)
+        super().pass_time(seq=seq, time_ns=time_ns + self._skipped_ns, now_ns=now_ns)
+        if self.position.offset != offset and self.calls.observer is not None:
             self._history.add(replace(self._here(), offset=offset))
-
-    def apply_all(self, operations: Sequence[bytes], **request: Any) -> tuple[list[bytes], int]:
-        """Execute the operations one by one.  None is postponed halfway, because it would then print twice."""
-        results = []
-        work = result_bytes = 0
-        for operation in operations:
-            step = replace(
-                self._here(), operation=operation, client=request["client"], client_name=request["client_name"]
-            )
-            (result,), spent = super().apply_all((operation,), **request | {"work_max": None})
-            if is_ok(result):
-                self._history.add(step)
-            self._report(call_line(step.client_name, operation, result))
-            results.append(result)
-            work += spent
-            result_bytes += len(result)
-            if max(work, result_bytes) >= request["budget"]:
-                break
-        return results, work
 
     def _here(self) -> Step:
         position = self.position
-        return Step(position.offset, position.seq, position.time_ns, position.now_ns, self.in_force.policy.record)
+        policy = self.in_force.policy.record
+        return Step(position.offset, position.seq, position.time_ns, position.now_ns, policy, cluster=self._cluster)
 
     # --- new code
 
-    def rebuild(self) -> str:
-        """Run all earlier calls again, report those that fail, and return a summary."""
+    def rebuild(self, twin: Twin, policy: Policy | None) -> str:
+        """Run all earlier calls again, report those that fail, and return a summary.  Then use `policy`, if any."""
         self.in_force.known_versions = Versions(NEWEST, self.calls.service.version)
         self.in_force.use_versions(self.in_force.known_versions)
+        if policy is not None:
+            self.set_policy(policy)
         present = self._here()
+        self._history.forget_after(self._cluster, present.seq)
         self._clear()
         self._highest_offset = max([step.offset + 1 for step in self._history.steps], default=0)
         bugs: list[BaseException] = []
         self.calls.on_bug = bugs.append
         self.calls.on_activity = limit_cpu_time
-        self.checks_determinism = False
+        self.calls.observer = Checks(self.calls, checks_determinism=False)
         with silenced():
             outcomes = self._repeat_history(bugs)
-        self.checks_determinism = True
+        self.calls.observer = _NewCalls(self._workspace, twin, self._on_result)
         self.calls.on_bug = lambda bug: self._report(traceback_of(bug))
-        self._move_to(replace(present, now_ns=max(present.now_ns, self.position.now_ns)))
+        self._move_to(replace(present, now_ns=time.time_ns() + self._skipped_ns))
         self.position.offset = max(present.offset, self._highest_offset)
         return self._report_outcomes(outcomes, bugs)
 
@@ -140,8 +166,8 @@ class DevState(CheckedState):
     def _repeat(self, step: Step, operation: bytes, interface: Interface | None) -> str:
         """Run a call at its old offset, because later calls may use that as an id.  Return a line if it fails."""
         self._move_to(step)
-        (result,), _ = super().apply_all(
-            (_for_new_code(operation, interface),),
+        (result,), _ = self.apply_all(
+            (_for_new_code(operation, interface, self._renames),),
             client=step.client,
             client_name=step.client_name,
             seq=step.seq,
@@ -154,6 +180,8 @@ class DevState(CheckedState):
         failures = [line for line in outcomes if line]
         if bugs:
             self._report(traceback_of(bugs[-1]))
+        for line in sorted(self._renames):
+            self._report(line)
         for line in failures[:_SHOWN_FAILURES_MAX]:
             self._report(f"no longer succeeds: {line}")
         calls = sum([step.operation is not None for step in self._history.steps])
@@ -167,8 +195,11 @@ def _is_endless(bugs: list[BaseException]) -> bool:
     return bool(bugs) and isinstance(bugs[-1], EndlessCall)
 
 
-def _for_new_code(operation: bytes, interface: Interface | None) -> bytes:
-    """Encode a call again, because its arguments may have been added, removed, renamed or reordered."""
+def _for_new_code(operation: bytes, interface: Interface | None, renames: set[str]) -> bytes:
+    """Encode a call again, because its arguments may have been added, removed, renamed or reordered.
+
+    A guessed rename is added to `renames` as a note for the author.
+    """
     call = call_in(operation)
     if call is None or interface is None:
         return operation
@@ -179,5 +210,6 @@ def _for_new_code(operation: bytes, interface: Interface | None) -> bytes:
         missing = [name for name in declared["required"] if name not in arguments]
         if len(removed) == len(missing) == 1:
             arguments[missing[0]] = call.arguments[removed[0]]
+            renames.add(f"note: earlier calls of {call.name} now pass their `{removed[0]}` as `{missing[0]}`")
         return for_user(interface.encode(call.name, arguments), call.user or None, call.roles)
     return operation

@@ -5,14 +5,11 @@ import logging
 import multiprocessing
 import os
 import signal
-import site
 import sys
-import sysconfig
 import traceback
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
-from pathlib import Path
 from types import FrameType
 from typing import Final
 
@@ -21,18 +18,12 @@ from structlog.processors import CallsiteParameter, CallsiteParameterAdder
 from structlog.typing import EventDict
 
 from bft.common.escaping import plain
-from bft.common.releases.search_path import BFT_FOLDER
+from bft.protocol.contract.authorship import Origin, is_authors, origin_of
 from bft.protocol.contract.canonical import readable_call
 from bft.protocol.contract.results import Ok, decode_result
 
-_OURS: Final = (f"{BFT_FOLDER}/", "<frozen ", str(Path(logging.__file__).parents[1] / "importlib"))
 _ENDING_S: Final = 5.0
 _SHOWN_MAX: Final = 200  # characters of a call, and of a result
-
-
-def is_authors(filename: str) -> bool:
-    """Return whether a source file belongs neither to bft, nor to Python or an installed library."""
-    return not filename.startswith((*_OURS, sysconfig.get_path("stdlib"), *site.getsitepackages()))
 
 
 def call_line(client_name: str, operation: bytes, result: bytes) -> str:
@@ -49,11 +40,11 @@ def _shortened(text: str) -> str:
 
 
 def traceback_of(error: BaseException) -> str:
-    """Format an exception without the frames of bft and of Python's import system."""
+    """Format an exception without the frames of bft and of Python."""
     shown = traceback.TracebackException.from_exception(error)
     link: traceback.TracebackException | None = shown
     while link is not None:
-        link.stack[:] = [frame for frame in link.stack if not frame.filename.startswith(_OURS)]
+        link.stack[:] = [frame for frame in link.stack if is_authors(frame.filename)]
         link = link.__cause__ or link.__context__
     return "".join(shown.format()).rstrip()
 
@@ -68,7 +59,7 @@ def configure_logging() -> None:
 
 
 def _without_our_notes(_: object, level: str, event: EventDict) -> EventDict:
-    if event.pop("pathname").startswith(_OURS) and level not in ("error", "critical"):
+    if not is_authors(event.pop("pathname")) and level not in ("error", "critical"):
         raise structlog.DropEvent
     return event
 
@@ -88,7 +79,7 @@ def exit_at_signals() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # Ctrl-C reaches the parent too, which passes it on
         end_children()
         for own in traceback.extract_stack(frame)[1:]:
-            if is_authors(own.filename):
+            if origin_of(own.filename) is Origin.AUTHOR:
                 os.write(2, f"stopped at {own.filename}:{own.lineno}, in {own.name}\n".encode())
         os._exit(0)
 

@@ -62,13 +62,16 @@ class Child:
     thread serves or locks.  The result of `work` is the child's last message.
 
     A fork inherits all imports.  With `is_fresh`, the child starts a new interpreter, and `work` must be picklable.
+    A fork also inherits the hash seed, but a new interpreter can be given a `hash_seed`.
     """
 
-    def __init__(self, work: Callable[["Parent"], object], *, is_fresh: bool = False) -> None:
+    def __init__(
+        self, work: Callable[["Parent"], object], *, is_fresh: bool = False, hash_seed: int | None = None
+    ) -> None:
         forking = multiprocessing.get_context("fork")
         self._connection, other_end = forking.Pipe()
         parent = Parent(other_end, os.getpid())
-        arguments = _start_interpreter if is_fresh else work, parent, self._connection
+        arguments = partial(_start_interpreter, hash_seed) if is_fresh else work, parent, self._connection
         with other_end, _allowing_children():
             self._process: Final = forking.Process(target=_begin, args=arguments)
             self._process.start()
@@ -167,7 +170,9 @@ def _without_parent(work: Callable[[], T], _parent: Parent) -> T:
     return work()
 
 
-def _start_interpreter(parent: Parent) -> None:
+def _start_interpreter(hash_seed: int | None, parent: Parent) -> None:
+    if hash_seed is not None:
+        os.environ["PYTHONHASHSEED"] = str(hash_seed)
     descriptor = parent.connection.fileno()
     os.set_inheritable(descriptor, True)
     program = f"import sys; sys.path[:] = sys.argv[1:]; import {__name__}; {__name__}._continue_on({descriptor})"

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from bft.protocol.contract.call_stack import uncounted
 from bft.protocol.contract.events import Emit, EventRetention
 from bft.protocol.contract.grants import ROOT, Grants
+from bft.protocol.contract.observer import Observer
 from bft.protocol.contract.stores import ReadStore, ReadWriteStore
 from bft.protocol.contract.units import moment_at
 from bft.protocol.contract.users import Roles
@@ -76,6 +77,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     #: postpones such timers.  An untyped service decides for itself what each name means.
     suspended: frozenset[str] = frozenset()
     _selected_roles: Roles | None = None  # see `with_roles`
+    _observer: Observer | None = None
 
     @property
     @uncounted

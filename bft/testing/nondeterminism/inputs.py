@@ -1,6 +1,5 @@
 """The functions of Python whose results differ between replicas, and what to use instead of each."""
 
-import dis
 import os
 import sys
 from collections.abc import Iterable
@@ -9,7 +8,7 @@ from pathlib import Path
 from types import BuiltinFunctionType, FrameType
 from typing import Final, NamedTuple
 
-from bft.testing.nondeterminism.origins import Origin, is_installed
+from bft.protocol.contract.authorship import Origin, origin_of
 
 
 class Input(NamedTuple):
@@ -44,11 +43,11 @@ def _table(*rows: tuple[Input, str, str]) -> dict[tuple[str, str], Input]:
 
 _BUILT_IN: Final = _table(
     (CLOCK, "time", "time time_ns monotonic monotonic_ns perf_counter perf_counter_ns clock_gettime clock_gettime_ns"),
-    (CLOCK, "time", "process_time process_time_ns thread_time thread_time_ns localtime ctime gmtime asctime strftime"),
+    (CLOCK, "time", "process_time process_time_ns thread_time thread_time_ns localtime ctime"),
     (CLOCK, "datetime", "now utcnow today"),
     (CLOCK, "posix", "times"),
     (ZONE, "time", "mktime"),
-    (ZONE, "datetime", "fromtimestamp astimezone timestamp"),
+    (ZONE, "datetime", "astimezone timestamp"),
     (SLEEP, "time", "sleep"),
     (RANDOM, "posix", "urandom getrandom"),
     (MACHINE, "posix", "getpid getppid getuid geteuid getgid getlogin getcwd uname cpu_count getloadavg putenv"),
@@ -76,9 +75,6 @@ IN_PYTHON: Final = _table(
     (THREAD, "threading", "Thread.start"),
 )
 
-# With this many arguments, the caller has specified the time or the zone.
-_PURE_WITH_ARGUMENTS: Final = {"gmtime": 1, "asctime": 1, "strftime": 2, "fromtimestamp": 2, "astimezone": 1}
-
 
 def input_of(function: BuiltinFunctionType, caller: FrameType) -> Input | None:
     """Return the hidden input of a built-in function that `caller` is about to call, if it has one."""
@@ -89,22 +85,11 @@ def input_of(function: BuiltinFunctionType, caller: FrameType) -> Input | None:
     if issubclass(cls, date):
         module = "datetime"
     kind = _BUILT_IN.get((module, name))
-    if kind is ZONE and isinstance(owner, datetime):
-        if owner.tzinfo is None:
-            return kind
-        if name == "timestamp":
-            return None
+    if kind is ZONE and isinstance(owner, datetime) and owner.tzinfo is not None:
+        return None
     if kind is IDENTITY and caller.f_code.co_name in ("__hash__", "__deepcopy__"):  # only Python sees these values
         return None
-    if name in _PURE_WITH_ARGUMENTS and _may_pass(caller, _PURE_WITH_ARGUMENTS[name]):
-        return None
     return kind
-
-
-def _may_pass(caller: FrameType, arguments: int) -> bool:
-    """Return whether the current call may have that many arguments.  A profile function does not receive them."""
-    opcode, count = caller.f_code.co_code[caller.f_lasti : caller.f_lasti + 2]
-    return dis.opname[opcode] not in ("CALL", "CALL_KW") or count >= arguments
 
 
 def is_shipped(file: object, packages: Iterable[str]) -> bool:
@@ -114,4 +99,4 @@ def is_shipped(file: object, packages: Iterable[str]) -> bool:
     path = Path(os.path.realpath(os.fsdecode(file)))
     folders = [Path(each).resolve() for name in packages for each in getattr(sys.modules.get(name), "__path__", ())]
     is_archive = any(path in folder.parents for folder in folders) and path.is_file()
-    return is_archive or is_installed(path) or any(map(path.is_relative_to, folders))
+    return is_archive or origin_of(str(path)) is Origin.LIBRARY or any(map(path.is_relative_to, folders))

@@ -5,16 +5,15 @@ starts, so a call pays nothing for data that it does not use.  The objects of li
 `functools.cache`, are opaque.
 """
 
-import dis
 import gc
 from array import array
-from collections import ChainMap, Counter, UserDict, UserList, defaultdict, deque
+from collections import ChainMap, UserDict, UserList, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import cached_property, lru_cache
+from functools import cached_property
 from itertools import count
 from operator import is_, length_hint
 from queue import Queue
@@ -22,8 +21,9 @@ from threading import local
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from bft.protocol.contract.authorship import Origin
 from bft.service.calls import Method
-from bft.testing.nondeterminism.origins import Origin, Origins
+from bft.testing.nondeterminism.origins import Origins
 
 _MISSING: Final = object()
 _IMMUTABLE: Final = frozenset([type(None), bool, int, float, str, bytes, Decimal, date, datetime, timedelta])
@@ -46,7 +46,6 @@ class Memory:
         self._containers: Final[dict[int, _Copy]] = {}
         self._iterators: Final[list[_Copy]] = []
         self._names: Final[set[str]] = set()  # mentioned by the functions so far
-        self._dicts: Final[defaultdict[str, list[_Copy]]] = defaultdict(list)  # by the last name in their path
         self._follow([("self", service)])
 
     def on_function(self, code: CodeType, module: dict[str, Any]) -> None:
@@ -59,24 +58,6 @@ class Memory:
             self._seen[id(module)] = module
             found += self._copy_namespace("", module)
         self._follow(found)
-
-    def on_helper_result(self, code: CodeType, result: object) -> None:
-        """Accept a cache: a function without `ctx` has found a place empty, and returns what it put there."""
-        if result is None:
-            return
-        names = _possible_caches(code)
-        for name in names:
-            for path, original, content in tuple(self._dicts.get(name, ())):
-                key = next(reversed(original), _MISSING)
-                if key is not _MISSING and key not in content and original[key] is result:
-                    content[key] = result
-                    self._follow([(path, result)])
-        for name in names & _assigned_by(code):
-            for path, original, content in tuple(self._namespaces):
-                value = _attributes(original).get(name)
-                if value is not None and _was_empty(original, content, name) and _contains(value, result):
-                    content[name] = value
-                    self._follow([(_joined(path, name), value)])
 
     def undo(self) -> list[str]:
         """Restore the objects, except for iterators, and return the paths of those that had changed."""
@@ -110,9 +91,7 @@ class Memory:
         """Copy a container, and return the objects in it."""
         cls = type(value)  # `isinstance` would evaluate a lazy proxy
         if issubclass(cls, dict):
-            copy = _Copy(path, value, dict(value))
-            self._containers[id(value)] = copy
-            self._dicts[path.rpartition(".")[2]].append(copy)
+            self._containers[id(value)] = _Copy(path, value, dict(value))
             return list(value.values())
         if issubclass(cls, list | set | deque | bytearray | array):
             self._containers[id(value)] = _Copy(path, value, list(value))
@@ -154,21 +133,6 @@ class Memory:
 
     def _is_authors(self, module: str) -> bool:
         return self._origins[module] is Origin.AUTHOR
-
-
-@lru_cache(maxsize=1024)
-def _possible_caches(code: CodeType) -> set[str]:
-    """Return the names that a function mentions often enough to both look a value up and store it."""
-    mentions: Counter[str] = Counter()
-    for step in dis.get_instructions(code):
-        names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
-        mentions.update([name for name in names if isinstance(name, str)])
-    return {name for name, times in mentions.items() if times > 1 or "setdefault" in mentions}
-
-
-@lru_cache(maxsize=1024)
-def _assigned_by(code: CodeType) -> set[str]:
-    return {step.argval for step in dis.get_instructions(code) if step.opname in ("STORE_ATTR", "STORE_GLOBAL")}
 
 
 def _members(namespace: _Copy, names: set[str]) -> list[tuple[str, Any]]:
@@ -226,17 +190,6 @@ def _is_kept_by_python(owner: object, name: str, value: object) -> bool:
     """Return whether an attribute is a lazy import, a `cached_property` or a note such as `__warningregistry__`."""
     is_cached = isinstance(getattr(type(owner), name, None), cached_property)
     return is_cached or isinstance(value, ModuleType) or (name.startswith("__") and name.endswith("__"))
-
-
-def _was_empty(owner: Any, content: dict[str, Any], name: str) -> bool:
-    if name in content:
-        return content[name] is None
-    inherited_from = owner.__bases__ if isinstance(owner, type) else (type(owner),)
-    return all(getattr(cls, name, None) is None for cls in inherited_from)
-
-
-def _contains(value: object, part: object) -> bool:
-    return value is part or any(each is part for each in gc.get_referents(value))
 
 
 def _position(iterator: Any) -> object:

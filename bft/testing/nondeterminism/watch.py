@@ -4,23 +4,22 @@ A profile function sees calls under whichever name they were imported, affects o
 trace function to debuggers and coverage.  The call runs once and to its end, so the service cannot catch the report.
 """
 
-import dis
 import gc
 import os
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
-from functools import cache, partial
+from functools import cache
 from random import Random
 from traceback import walk_tb
 from types import BuiltinFunctionType, CodeType, FrameType, TracebackType
 from typing import Any, Final, TypeVar
 
 from bft.execution.service_calls import ServiceCalls
-from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.contract.authorship import Origin
 from bft.testing.nondeterminism.inputs import BUILT_IN_NAMES, FILE, IN_PYTHON, RANDOM, Input, input_of, is_shipped
 from bft.testing.nondeterminism.memory import Memory
-from bft.testing.nondeterminism.origins import Origin, Origins, module_of
+from bft.testing.nondeterminism.origins import Origins, module_of
 
 T = TypeVar("T")
 
@@ -35,34 +34,20 @@ class NotDeterministic(AssertionError):
 
 
 class DeterminismWatch:
-    """Makes every call of a service that is not deterministic raise NotDeterministic, as long as `is_enabled()`."""
+    """Makes a call of a service that is not deterministic raise NotDeterministic."""
 
-    def __init__(self, calls: ServiceCalls, is_enabled: Callable[[], bool]) -> None:
+    def __init__(self, calls: ServiceCalls) -> None:
         self._calls: Final = calls
-        self._is_enabled: Final = is_enabled
         self._service = calls.service
         self._origins = Origins(type(calls.service))
 
-    def install(self) -> None:
-        """Wrap both ways into the service, on this instance of `ServiceCalls` only."""
-        calls = self._calls
-        guarded = calls.guarded
-
-        def watched(function: Callable[..., Any], arguments: tuple[object, ...], **handling: Any) -> Any:
-            if self._is_enabled():
-                function = partial(self._run, function)
-            return guarded(function, arguments, **handling)
-
-        calls.guarded = watched  # type: ignore[method-assign]
-        calls.apply = partial(self._run, calls.apply)  # type: ignore[method-assign]
-
-    def _run(self, function: Callable[..., T], *arguments: object) -> T:
+    def run(self, function: Callable[..., T], arguments: tuple[object, ...]) -> T:
         calls = self._calls
         if calls.service is not self._service:
             self._service = calls.service
             self._origins = Origins(type(calls.service))
         # A thread has only one profile function: a profiler's, or that of a call that is being watched already.
-        if not self._is_enabled() or not self._origins.packages or sys.getprofile() is not None:
+        if not self._origins.packages or sys.getprofile() is not None:
             return function(*arguments)
         call = _Call(calls, self._origins, arguments)
         try:
@@ -85,7 +70,6 @@ class _Call:
         self._timer = ""
         self._memory: Memory | None = None  # created when the author's code starts
         self._frames: Final[dict[CodeType, FrameType]] = {}  # the first frame of each of the author's functions
-        self._helpers: Final[set[CodeType]] = set()  # those of them that received no context
         self._seeded: Final[dict[int, object]] = {}  # the generators that this call has seeded
         self._tool: FrameType | None = None  # nothing is observed until this frame, or its `print`, returns
         self._tool_ends: tuple[str, ...] = ()
@@ -110,10 +94,12 @@ class _Call:
     def raise_finding(self) -> None:
         changed = [] if self._memory is None else self._memory.undo()
         if changed and self._finding is None:
+            name = changed[0].rpartition(".")[2]
+            first = min(self._frames.values(), key=lambda frame: name not in frame.f_code.co_names)
             self._finding = self._error(
                 f"it changes `{changed[0]}`, which exists only in one replica's memory; keep state in a Table, and use "
                 "`functools.cache` for a cache",
-                self._mention_of(changed[0].rpartition(".")[2]),
+                TracebackType(None, first, -1, first.f_code.co_firstlineno),
             )
         self._frames.clear()
         if self._finding is not None:
@@ -132,12 +118,10 @@ class _Call:
             origin = self._origins[frame.f_globals.get("__name__") or ""]
             if origin is not _FRAMEWORK:
                 self._on_function(frame, origin)
-        elif event == "return" and self._helpers and self._memory and frame.f_code in self._helpers:
-            self._memory.on_helper_result(frame.f_code, argument)
 
-    def _on_function(self, frame: FrameType, origin: Origin) -> None:
+    def _on_function(self, frame: FrameType, origin: Origin | None) -> None:
         code = frame.f_code
-        if origin is Origin.TOOL:
+        if origin is None:
             self._tool = frame
             self._tool_ends = ("return",)
         elif origin is Origin.AUTHOR:
@@ -157,8 +141,6 @@ class _Call:
             self._timer = self._calls.typed.running_timer
         self._frames[frame.f_code] = frame
         self._memory.on_function(frame.f_code, frame.f_globals)
-        if not any(issubclass(type(each), ReadContext) for each in frame.f_locals.values()):
-            self._helpers.add(frame.f_code)
 
     def _on_built_in(self, frame: FrameType, function: BuiltinFunctionType) -> None:
         name = function.__name__
@@ -209,15 +191,6 @@ class _Call:
             frame = frame.f_back
         used = used.replace("random.Random.", "random.").replace("genericpath.", "os.path.")
         self._finding = self._error(f"`{used}` {kind.reason}; {kind.advice}", traceback)
-
-    def _mention_of(self, name: str) -> TracebackType:
-        """Point to a line that assigns to `name`, otherwise to one that mentions it, otherwise to the operation."""
-        steps = [(frame, each) for code, frame in self._frames.items() for each in dis.get_instructions(code)]
-        mentions = [(frame, each) for frame, each in steps if each.argval == name]
-        stores = [(frame, each) for frame, each in mentions if each.opname.startswith("STORE")]
-        frame, step = (stores or mentions or steps)[0]
-        line = step.positions.lineno if step.positions else None
-        return TracebackType(None, frame, step.offset, line or frame.f_code.co_firstlineno)
 
     def _error(self, cause: str, traceback: TracebackType | None) -> NotDeterministic:
         operations = self._calls.typed.operation_names([each for each in self._arguments if isinstance(each, bytes)])

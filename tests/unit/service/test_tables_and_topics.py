@@ -112,7 +112,8 @@ def test_modifying_a_row_has_no_effect_without_a_put():
         table.get(ctx, 1, Row([])).numbers.append(1)
         return table.get(ctx, 1)
 
-    assert numbered(body) == Row([])
+    with pytest.warns(UserWarning, match="changed but not saved"):
+        assert numbered(body) == Row([])
 
 
 def test_a_row_of_the_wrong_type_is_rejected():

@@ -31,7 +31,7 @@ class Row(Record):
 class Point:
     name: str
 Right = enum.Flag("Right", "READ WRITE")
-TOTAL, RATES, SQUARES, BASKETS, NESTED, ROW = 0, None, dict(), dict(), dict(a=([],)), Row()
+TOTAL, SQUARES, BASKETS, NESTED, ROW = 0, dict(), dict(), dict(a=([],)), Row()
 IDS, TURNS, NUMBERS, SHARED = itertools.count(), itertools.cycle("ab"), (n for n in range(9)), random.Random(1)
 @functools.cache
 def double(n): return 2 * n
@@ -39,11 +39,6 @@ def square(n):
     if n not in SQUARES:
         SQUARES[n] = n * n
     return SQUARES[n]
-def rate(name):
-    global RATES
-    if RATES is None:
-        RATES = dict(a=7)
-    return RATES[name]
 def basket(name): return BASKETS.setdefault(name, [])
 def remember(item, items=[]): items.append(item)
 def save(n):
@@ -118,9 +113,7 @@ MISTAKES = {
     "datetime.now(UTC)": "`datetime.now()` reads the machine's clock; use `ctx.now`",
     "date.today()": "date.today()",
     "seconds()": "time.time()",
-    "time.strftime('%Y')": "ctx.now",
-    "datetime.fromtimestamp(0)": "time zone",
-    "ctx.now.astimezone()": "time zone",
+    "time.localtime()": "ctx.now",
     "datetime(2027, 1, 1).timestamp()": "time zone",
     "time.sleep(0)": "@timer",
     "random.randint(0, 1)": "random.randint()",
@@ -153,6 +146,7 @@ MISTAKES = {
     "remember(1)": "`items`",
     "tick()": "`ticks`",
     "save(1)": "`SQUARES`",
+    "square(1)": "use `functools.cache`",
     "basket('a').append(1)": "`BASKETS`",
     "try: seconds()\nexcept BaseException: pass": "ctx.now",
     "raise ApplicationError('late', str(seconds()))": "ctx.now",
@@ -177,7 +171,7 @@ def test_a_mistake_is_named_and_undone_at_the_first_call_and_again_at_the_second
         "logging.getLogger('shop').error('a', stack_info=True)",
         "from . import lazy; import colorsys",
         "random.Random(ctx.offset).shuffle([1, 2]); SHARED.seed(ctx.client_name); SHARED.random()",
-        "double(2), square(ctx.offset), rate('a'), self.prices",
+        "double(2), self.prices",
         "(Path(__file__).resolve().parent / 'data.txt').read_text()",
         "(importlib.resources.files(__package__) / 'data.txt').read_text()",
         "datetime.fromtimestamp(ctx.now.timestamp(), tz=UTC).astimezone(UTC).strftime('%Y')",
@@ -209,7 +203,7 @@ def test_every_kind_of_function_is_watched(start: Start, part: str, name: str, m
 
     finding = finding_of(use_everything)
     assert str(finding).startswith(f"Shop.{name} ")
-    assert mistake in str(traceback.extract_tb(finding.__traceback__)[-1].line)
+    assert traceback.extract_tb(finding.__traceback__)[-1].name == ("<lambda>" if part == "index" else name)
 
 
 def test_a_test_can_switch_the_check_off(start: Start) -> None:

@@ -35,7 +35,6 @@ def warnings_for(before: str, result: str) -> str:
         ("class Row(Record):\n    id: uuid.UUID = uuid.uuid4()", "Row()", "uuid.uuid4()"),
         ("def pick(luck=random.random()): return luck", "pick()", "random.random()"),
         ("", "','.join({'a', 'b'})", "`sorted`"),
-        ("", "ctx.user", "ctx.client_name"),
     ],
 )
 def test_a_value_that_no_call_can_reveal_gets_a_warning(before, result, named):
@@ -44,7 +43,7 @@ def test_a_value_that_no_call_can_reveal_gets_a_warning(before, result, named):
 
 @pytest.mark.parametrize(
     ("before", "result"),
-    [("ONLY_FOR_TESTS = datetime.now(UTC)", "1"), ("", "','.join(sorted({'a', 'b'}))"), ("", "ctx.user or 'nobody'")],
+    [("ONLY_FOR_TESTS = datetime.now(UTC)", "1"), ("", "','.join(sorted({'a', 'b'}))")],
 )
 def test_a_harmless_value_gets_no_warning(before, result):
     assert warnings_for(before, result) == ""

@@ -110,9 +110,9 @@ kubernetes: $(READY) $(KUBERNETES)/kube-apiserver ## Run a Kubernetes control pl
 kubelet: $(READY) $(KUBELET)/kubelet ## Follow docs/operating/kubernetes.md under a real kubelet while a client writes (10 minutes; needs root, cgroups v1 and micromamba)
 	@KUBELET_BIN=$(KUBELET) $(PY) -m pytest -q -s tests/e2e/test_kubelet.py -m slow
 
-hosts: $(READY) $(ANSIBLE)/.deps ## Lint the playbooks, and follow docs/operating/deploy.md on four hosts with real sshd and systemd (20 minutes; needs root)
+hosts: $(READY) $(ANSIBLE)/.deps ## Lint the playbooks, and follow docs/operating/deploy.md on hosts with real sshd and systemd, and run the units through outages (25 minutes; needs root)
 	@PATH="$(ANSIBLE)/bin:$$PATH" ansible-lint --offline --strict --profile production deploy/hosts/*.yml
-	@PATH="$(ANSIBLE)/bin:$$PATH" $(PY) -m pytest -q -s tests/e2e/test_hosts.py -m e2e $(ARGS)
+	@PATH="$(ANSIBLE)/bin:$$PATH" $(PY) -m pytest -q -s tests/e2e/test_hosts.py tests/e2e/test_systemd_units.py -m e2e $(ARGS)
 
 attacks: $(READY) ## Measure a client's performance alongside hostile tenants and a faulty replica; ARGS='--short delay ten-large' selects attacks
 	@$(PY) -m tests.campaigns.attacks.run $(ARGS)

@@ -217,7 +217,12 @@ groups:
           summary: "{{ $labels.reporter }} at {{ $labels.instance }} learned from {{ $labels.source }} that the history has forked ({{ $labels.kind }}). Tell all members."
           runbook: docs/operating/troubleshooting.md#the-history-has-forked
 
-      # --- archives
+      # --- archives, copies and backups
+      - alert: BftUnitFailed
+        expr: group by (job, instance, name) (node_systemd_unit_state{name=~"bft-.+", state="failed"} == 1)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} at {{ $labels.instance }} has failed. See `systemctl status {{ $labels.name }}` for the reason."
       - alert: BftArchiveFallsBehind
         expr: >
           max by (job, instance, archive) (bft_journal_archive_lag_bytes)

@@ -92,7 +92,7 @@ def invocations(program: str, line: str) -> Iterator[list[str]]:
     """Find the program's arguments wherever the line uses it as a command."""
     before = r"(?:^|[$#;|&(`]|: |  |\b(?:do|then|exec|sudo)\b|\b[A-Z_]+=(?:'[^']*'|\S+) |bin/)\s*"
     for arguments in re.findall(rf"{before}{program} (?=((?:'[^']*'|\"[^\"]*\"|(?!  )[^#;|&>)`'\"])*))", line):
-        yield [word for word in shlex.split(arguments) if word not in ("...", "${options[@]}")]
+        yield [word for word in shlex.split(arguments) if word not in ("...", "${options[@]}", "$OPTIONS")]
 
 
 @pytest.fixture

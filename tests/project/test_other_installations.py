@@ -18,6 +18,7 @@ FALLBACKS = {"bft/ops/machines/service_check.py": {"bft.node", "bft.releases.imp
 #: These run elsewhere as a whole.
 SENT = (
     "deploy/*.service",
+    "deploy/systemd/*.service",
     "deploy/*.sh",
     "deploy/hosts/*.yml",
     "deploy/hosts/probe.py",

@@ -63,6 +63,10 @@ def briefly(usual: int, unusual: int, minutes: int) -> str:
     return " ".join(map(str, [usual] * (MINUTES + 1 - minutes) + [unusual] * minutes))
 
 
+def unit_failed(service: str) -> str:
+    return f'node_systemd_unit_state{{name="{service}.service",state="failed"}}'
+
+
 DOWN: Series = dict.fromkeys(healthy(4, 3)) | {"up": 0}
 
 
@@ -195,6 +199,9 @@ SCENES = {
     "an archive is not synced": fires("BftArchiveSyncFails").add([0]).add_series([9], {SYNCED: -7200}, "node"),
     "the CA lists a lasting certificate": quiet().add([0]).add_series([9], {EXPIRY: 40 * DAY_S}, "node"),
     "the CA lists an expiring one": fires("BftCertificateExpiresSoon").add([0]).add_series([9], {EXPIRY: 1}, "node"),
+    "a backup has succeeded": quiet().add([0]).add_series([9], {unit_failed("bft-backup@prod"): 0}, "node"),
+    "a backup has failed": fires("BftUnitFailed").add([0]).add_series([9], {unit_failed("bft-backup@prod"): 1}, "node"),
+    "another program has failed": quiet().add([0]).add_series([9], {unit_failed("cron"): 1}, "node"),
 }
 for _alert, _claim in CLAIMS.items():
     SCENES[f"{_alert}: two of four say so"] = Scene({_alert}, SOON).add([0, 1], _claim).add([2, 3])

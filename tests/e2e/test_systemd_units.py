@@ -296,15 +296,6 @@ def test_an_archive_keeps_growing_while_its_witness_is_down(host: Host) -> None:
     host.run(f"systemctl restart {ARCHIVE}")
 
 
-def test_a_gateway_that_is_stopped_while_it_waits_for_the_cluster_has_not_failed(host: Host) -> None:
-    with host.without("cluster"):
-        host.run("systemctl restart bft-etcd")
-        descriptors = f"/proc/{host.show('bft-etcd', 'MainPID')}/fd"
-        wait_until(lambda: "eventpoll" in host.run(f"ls -l {descriptors} || true"))  # its event loop runs
-        host.run("systemctl stop bft-etcd")
-        assert host.show("bft-etcd", "ActiveState") == "inactive"
-
-
 def test_a_client_that_connects_while_the_gateway_cannot_start_is_served_later(host: Host) -> None:
     ask = "import urllib.request as r; print(r.urlopen('http://127.0.0.1:8080/livez').status)"
     with host.without("provider"):

@@ -54,6 +54,10 @@ _SETTINGS: Final = {
     "timezone": "UTC",
 }
 _SET_LOCAL: Final = "; ".join([f"SET LOCAL {setting} = '{value}'" for setting, value in _SETTINGS.items()])
+# Since PostgreSQL 17.  Only 0 stops a timer that is running: findings/postgres-transaction-timeout.sh
+_LIFT_TRANSACTION_TIMEOUT: Final = (
+    "SELECT set_config('transaction_timeout', '0', true) WHERE current_setting('transaction_timeout', true) != '0'"
+)
 _LEASE: Final = SqlTable("bft_lease", {"holder": ColumnType.TEXT, "expires": ColumnType.TIMESTAMP}, ("holder",))
 _LEASE_S: Final = 10  # after the holder's last transaction
 _PAUSE_S: Final = 1.0  # between two attempts to get a lock
@@ -115,6 +119,7 @@ class PostgresSchema(Database):
     indexes_long_values = False
 
     def __init__(self, url: str, schema: str) -> None:
+        self._url = url
         self._schema = schema
         self._holder = ""  # set by `lock`
         self._connection = _connect(url)
@@ -136,7 +141,7 @@ class PostgresSchema(Database):
         try:
             yield
         except psycopg.Error as error:
-            text = f"{self.name}: {_reason(error)}"
+            text = f"{self.name}: {self._unread_reason() or _reason(error)}"
             if isinstance(error, psycopg.errors.LockNotAvailable):
                 text += " (the view pg_locks shows which session is in the way)"
             if self._connection.broken or (error.sqlstate or "").startswith(_TEMPORARY):
@@ -146,6 +151,15 @@ class PostgresSchema(Database):
                 advice = f"the user must own the schema, as after `CREATE SCHEMA {self._schema} AUTHORIZATION {owner}`"
                 raise EnvironmentFailure(f"{text}; {advice}") from error
             raise ConfigurationError(f"{text}; {ADVICE_ON_REFUSAL}") from error
+
+    def _unread_reason(self) -> str:
+        """Return why the server ended the session during a COPY, or "".  libpq only reports a closed connection."""
+        notices: list[str] = []
+        if self._connection.broken:
+            self._connection.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
+            self._connection.pgconn.get_result()  # ends the COPY
+            self._connection.pgconn.get_result()  # passes the server's last message on as a notice
+        return "; ".join(notices)
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -173,8 +187,13 @@ class PostgresSchema(Database):
 
     @contextmanager
     def _begun(self, level: str) -> Iterator[None]:
-        with self._connection.transaction():
-            self.execute(f"SET TRANSACTION ISOLATION LEVEL {level}; {_SET_LOCAL}")
+        with ExitStack() as begun:
+            try:
+                begun.enter_context(self._connection.transaction())
+            except psycopg.errors.IdleSessionTimeout:  # only a setting that outlasts the transaction could prevent it
+                self._connection = _connect(self._url)
+                begun.enter_context(self._connection.transaction())
+            self.execute(f"SET TRANSACTION ISOLATION LEVEL {level}; {_SET_LOCAL}; {_LIFT_TRANSACTION_TIMEOUT}")
             yield
 
     def _lock_key(self) -> int:
@@ -227,7 +246,8 @@ class PostgresSchema(Database):
 
     def close(self) -> None:
         if self._holder:
-            with suppress(psycopg.Error), self._begun("READ COMMITTED"):  # otherwise the lease expires
+            # If this fails, the lease expires.
+            with suppress(psycopg.Error, DatabaseUnavailable), self._begun("READ COMMITTED"):
                 self.execute(f"DELETE FROM {self.qualified(_LEASE.name)} WHERE holder = ?", self._holder)
         self._connection.close()
 

@@ -49,7 +49,7 @@ ELSEWHERE: Final = [
         "web",
         "witness",
     )
-] + ["tests/outside/sql/test_analysts.py"]
+] + ["tests/outside/sql/test_analysts.py", "tests/outside/sql/test_server_limits.py"]
 
 
 def files_with(markers: str) -> list[str]:
@@ -127,6 +127,7 @@ def own_tests(quick: list[str]) -> dict[str, list[str]]:
         "kubernetes": ["tests/e2e/test_control_plane.py"],
         "mutants": ["tests/campaigns/mutants", *quick],
         "overload": ["tests/campaigns/overload/run.py"],
+        "postgres": ["tests/outside/sql"],
         "prices": ["tests/campaigns/prices/run.py"],
         "sim": [],
         "soak": ["tests/e2e/test_soak.py"],
@@ -181,6 +182,7 @@ def steps(jobs: int, seeds: int, *, quick: list[str], slow: list[str], fingerpri
         Step("witness", "a real witness", 30 * _MINUTE, [make("witness")], tally),
         Step("clients", "generated clients in four languages", 15 * _MINUTE, [make("clients")], tally),
         Step("analysts", "the SQL copy in DuckDB and pandas", 15 * _MINUTE, [make("analysts")], tally),
+        Step("postgres", "the SQL copy in PostgreSQL 18", 20 * _MINUTE, [make("postgres")], tally),
         Step("prices", "the search for underpriced requests", 30 * _MINUTE, [make("prices")], _worst_ratio),
         Step("fuzz", "generated typed services, for 15 minutes", 60 * _MINUTE, [make("fuzz", "BUDGET=900")], _runs),
         Step("crash", "kills at random moments", 30 * _MINUTE, [make("crash")], tally),

@@ -7,6 +7,7 @@ from typing import Final
 
 from bft.errors import EnvironmentFailure
 from bft.execution.state.blocks import Blocks
+from bft.execution.state.nodes import GENERATION_BYTES
 from bft.execution.state.remnants import Remnants
 from bft.execution.state.snapshot import Snapshot
 from bft.replica.storage.block_file import TOOL_COMMIT_BYTES, BlockFile
@@ -16,7 +17,7 @@ from bft.replica.storage.disk_space import DiskSpace
 from bft.replica.storage.row_reader import RowReader
 
 _PREFIX: Final = "copy-of-"
-_TOP: Final = "top"  # a file with the name of the copied state's top block, for `read_copied`
+_TOP: Final = "top"  # a file with the name of the copied state's top block
 
 
 def lock_cache(directory: Path) -> DirectoryLock:
@@ -42,18 +43,23 @@ def clear_cache(directory: Path, *, keep: Path | None = None) -> None:
 def read_copied(directory: Path, cluster: str, remnants: Remnants) -> Snapshot | None:
     """Copy the committed state out of a cache that may be in use, or return None.  Raises BftError or OSError."""
     path = directory / f"{_PREFIX}{cluster}"
-    with suppress(FileNotFoundError):
-        if top := (path / _TOP).read_bytes():
-            with closing(RowReader(path)) as rows:
-                return copy_tree(top, rows, remnants)
+    if top := _committed_top(path):
+        with suppress(FileNotFoundError), closing(RowReader(path)) as rows:
+            return copy_tree(top, rows, remnants)
     return None
+
+
+def _committed_top(path: Path) -> bytes:
+    file = path / _TOP
+    return file.read_bytes() if file.exists() else b""
 
 
 class StateCache:
     """The blocks of one cluster's states in a locked cache.  Any method may raise StateDamage or BftError.
 
     A new state is saved here before the database commits it, and the previous one is deleted only afterwards.  After a
-    crash, the cache therefore has whichever state the database contains, whose root is `copied_root`.
+    crash, the cache therefore has whichever state the database contains, whose root is `copied_root`.  If the cache
+    has no such state, the database was changed, and `copied` is the last state that was committed to it.
     """
 
     def __init__(self, directory: Path, cluster: str, copied_root: bytes) -> None:
@@ -65,8 +71,10 @@ class StateCache:
             opened.callback(self.close)
             self.remnants.load()
             top = self.remnants.complete_top(copied_root)
+            if top is None:
+                top = self.remnants.complete_top(_committed_top(self._path)[GENERATION_BYTES:])
             opened.pop_all()
-        self.copied = None if top is None else Snapshot(blocks, top)  #: the database's state, unless it is missing
+        self.copied = None if top is None else Snapshot(blocks, top)  #: a certified state, unless it is missing
 
     def _in_use(self) -> list[bytes]:
         return [] if self.copied is None else [self.copied.name]

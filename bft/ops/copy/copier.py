@@ -3,6 +3,9 @@
 No single replica is trusted.  A quorum has signed each state's root, and every block is verified against that root.
 The declarations and the cluster's latest batch come from linearizable queries, so a faulty replica can neither change
 what the stored bytes mean nor pass an old state off as current.  It can only delay a fetch by its time slice.
+
+The database is not trusted either.  Only a state in the cache is evidence against the cluster, and the database is
+rebuilt unless its head is that state's.
 """
 
 import asyncio
@@ -129,6 +132,7 @@ class Copier:
         self._lag = Lag(options.wait_s)
         self._scrub = Scrub(options.verify_every_s, options.report, options.progress)
         self._writer: CopyWriter | None = None  # from the latest session
+        self._certified: Head | None = None  # of the state in the cache
         self._name = ""  # identifies the database
         self._must_rebuild = options.rebuild
         self._must_clear_cache = options.rebuild
@@ -166,7 +170,7 @@ class Copier:
     async def _open(self, resources: AsyncExitStack) -> _Session:
         """Open everything.  The cluster's files are read again too, because a restore may have replaced them."""
         options = self._options
-        cluster = local_epochs(options.cluster).current.cluster
+        config = local_epochs(options.cluster).current
         identity = administrator_for(options)
         database = resources.enter_context(closing(options.open_database()))
         directory = cache_of(options, database)
@@ -174,29 +178,32 @@ class Copier:
         if not database.lock(f"{socket.gethostname()}:{directory.resolve()}"):
             raise DatabaseUnavailable(f"another copier is writing to {database.name}: only one can run at a time")
         writer = CopyWriter(database, options.progress, options.report)
-        if writer.head is not None and writer.head.cluster != cluster and not self._must_rebuild:
-            raise ConfigurationError(
-                f"{database.name} is a copy of the cluster {short_id(writer.head.cluster)}, not of "
-                f"{short_id(cluster)}; specify another database, or pass --rebuild to replace its content, for example "
-                "after a restore"
-            )
-        if self._writer is not None and self._writer.head != writer.head:
-            self._lag = Lag(options.wait_s)
-        self._writer = writer
-        self._name = database.name
-        self._fetched = 0
         if self._must_clear_cache:
             clear_cache(directory)
             self._must_clear_cache = False
-        copied_root = b"" if writer.head is None or self._must_rebuild else bytes.fromhex(writer.head.root)
-        cache = resources.enter_context(closing(StateCache(directory, cluster, copied_root)))
+        claimed = None if self._must_rebuild else writer.head
+        claimed_root = b"" if claimed is None else bytes.fromhex(claimed.root)
+        cache = resources.enter_context(closing(StateCache(directory, config.cluster, claimed_root)))
+        is_own_state = cache.copied is not None and cache.copied.root == claimed_root
+        if claimed is not None and claimed.cluster != config.cluster and not is_own_state:
+            raise ConfigurationError(
+                f"{database.name} is a copy of the cluster {short_id(claimed.cluster)}, not of "
+                f"{short_id(config.cluster)}; specify another database, or pass --rebuild to replace its content, for "
+                "example after a restore"
+            )
+        self._certified = None
+        if cache.copied is not None:
+            self._certified = Head.of(cache.copied, cluster=config.cluster, service=config.service)
+        self._writer = writer
+        self._name = database.name
+        self._fetched = 0
         client = connect(options.cluster, identity=options.identity, timeout=options.timeout_s, session=False)
         await resources.enter_async_context(client)
         return _Session(client, watch_identity(identity).latest, writer, cache)
 
     async def _follow(self, session: _Session) -> None:
         began = time.monotonic()
-        if not self._copied_seq(session):
+        if self._copied() is None:
             self._lag = Lag(self._options.wait_s)
         while True:
             current_at = self._lag.current_at
@@ -209,25 +216,22 @@ class Copier:
                 return
             await asyncio.sleep(self._poll_s)
 
-    def _copied_seq(self, session: _Session) -> int:
-        """Return the last batch of this cluster that the copy contains, or 0."""
-        head = session.writer.head
-        if head is None or self._must_rebuild:
-            return 0
-        return head.seq
+    def _copied(self) -> Head | None:
+        """Return the database's head if the cache confirms it."""
+        is_confirmed = self._writer is not None and self._writer.head == self._certified
+        return self._certified if is_confirmed else None
 
     async def _poll(self, session: _Session) -> None:
         """Copy the latest checkpoint if it is new, after requesting one if that is due."""
         client = session.client
         session.writer.check()
-        copied = self._copied_seq(session)
         asked_at = time.monotonic()
         latest = (await client.query(DECLARATIONS)).seq
-        if latest < copied:
-            raise _rolled_back(f"the cluster is at batch {latest}, but {self._name} contains batch {copied}")
+        if self._certified is not None and latest < self._certified.seq:
+            raise _rolled_back(f"the cluster is at batch {latest}, but it had certified batch {self._certified.seq}")
         self._lag.on_observed(latest, asked_at)
-        if copied:
-            self._lag.on_copied(copied)
+        if copied := self._copied():
+            self._lag.on_copied(copied.seq)
         checkpoint = latest - latest % client.cluster.parameters.checkpoint_interval
         is_at_checkpoint = 0 < checkpoint == latest
         if not is_at_checkpoint and self._lag.needs_checkpoint(time.monotonic()):
@@ -257,21 +261,21 @@ class Copier:
         )
         _, state = await reader.read(at_least=at_least)
         cache.save()
-        head = Head.of(state, cluster=config.cluster, service=config.service, seq=reader.newest)
+        head = Head.of(state, cluster=config.cluster, service=config.service)
         self._fetched = head.seq
-        previous = session.writer.head
-        if previous is not None and head.seq == self._copied_seq(session) and head.root != previous.root:
-            raise _rolled_back(f"the cluster and {self._name} have different states after batch {head.seq}")
+        if self._certified is not None and head.seq == self._certified.seq and head.root != self._certified.root:
+            raise _rolled_back(f"the cluster has certified two different states after batch {head.seq}")
         try:
             tables = await tables_of(session.client, state, head)
         except Migrating as reason:
             self._report_once(f"the copy is waiting, because {reason}")
             return
-        if previous is not None and cache.copied is None and not self._must_rebuild:
-            self._report_once(
-                f"rebuilding the copy, because the cache does not have its state, that of batch {previous.seq}"
-            )
-        session.writer.write(head, tables, state, cache.copied)
+        old = cache.copied if self._copied() else None
+        if session.writer.head != self._certified and not self._must_rebuild:
+            cause = "the database was changed or restored" if self._certified else "the cache does not have its state"
+            self._report_once(f"rebuilding the copy, because {cause}")
+        session.writer.write(head, tables, state, old)
+        self._certified = head
         self._must_rebuild = False
         self._lag.on_copied(head.seq)
         cache.on_committed(state)
@@ -288,12 +292,13 @@ class Copier:
 
     def _tell_status(self) -> None:
         writer = self._writer
-        if writer is None or writer.head is None:
+        head = self._copied()
+        if writer is None or head is None:
             return
         lag_s = time.monotonic() - self._lag.current_at
         if lag_s == inf:  # this process has not seen the copy current yet
-            lag_s = max(0.0, time.time() - writer.head.time_ns / 1e9)
-        self._options.on_status(CopyStatus(self._name, writer.head, writer.set_aside, lag_s, self._scrub.repaired))
+            lag_s = max(0.0, time.time() - head.time_ns / 1e9)
+        self._options.on_status(CopyStatus(self._name, head, writer.set_aside, lag_s, self._scrub.repaired))
 
 
 async def tables_of(client: Client, state: Snapshot, head: Head) -> list[SourceTable]:

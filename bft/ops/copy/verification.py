@@ -15,7 +15,6 @@ from bft.client import Client, connect
 from bft.client.admin import StateReader
 from bft.common.config import short_id
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.execution.position import position_in
 from bft.execution.state.remnants import Remnants
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.copy.cache import read_copied
@@ -46,9 +45,8 @@ async def verify_copy(options: CopyOptions) -> Head:
                         _, state = await StateReader(
                             client.cluster, identity, open_certificate, ignore, remnants
                         ).read()
-                    seq = position_in(state)[0].seq
-                    if seq == head.seq or state.root.hex() == head.root:
-                        true = Head.of(state, cluster=head.cluster, service=client.cluster.service, seq=seq)
+                    true = Head.of(state, cluster=head.cluster, service=client.cluster.service)
+                    if true.seq == head.seq or true.root == head.root:
                         _require_equal(database, true, await tables_of(client, state, true), state, options.progress)
                         return head
                 await asyncio.sleep(_PAUSE_S)

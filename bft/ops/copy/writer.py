@@ -4,6 +4,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -49,13 +50,13 @@ class Head(NamedTuple):
     root: str
 
     @classmethod
-    def of(cls, state: Snapshot, *, cluster: str, service: str, seq: int) -> "Head":
+    def of(cls, state: Snapshot, *, cluster: str, service: str) -> "Head":
         position, versions = position_in(state)
         return cls(
             cluster=cluster,
             service=service,
             version=versions.service,
-            seq=seq,
+            seq=position.seq,
             time_ns=int.from_bytes(state.get(SystemRecord.WALL_CLOCK.tree_key()) or b""),
             next_offset=position.next_offset,
             root=state.root.hex(),
@@ -74,11 +75,14 @@ class Copied(NamedTuple):
 def stored_head(database: Database) -> Head | None:
     """Return the head of a copy, or None if it has no usable one.  Call this within a transaction."""
     rows = database.select(_HEAD, *Head._fields) if database.is_initialised(FORMAT) else []
-    if not rows:
+    if len(rows) != 1:
         return None
     head = Head(*rows[0])
     has_types = all(isinstance(value, kind) for value, kind in zip(head, Head.__annotations__.values(), strict=True))
-    return head if has_types and re.fullmatch("([0-9a-f]{2})*", head.root) else None
+    if not (has_types and re.fullmatch("([0-9a-f]{2})*", head.root)):
+        return None
+    statement = f"SELECT 1 FROM {database.qualified(_HEAD.name)} WHERE time = ?"
+    return head if database.execute(statement, timestamp(moment_at(head.time_ns))) else None
 
 
 class CopyWriter:
@@ -168,7 +172,10 @@ class CopyWriter:
         """Create, alter and drop tables as necessary.  Return the names of those that have kept their rows."""
         database = self._database
         layouts = dict(database.select(_TABLES, "name", "layout"))
-        own_columns = {name: json.loads(columns) for name, columns in database.select(_TABLES, "name", "columns")}
+        own_columns = {}
+        for name, columns in database.select(_TABLES, "name", "columns"):
+            with suppress(TypeError, ValueError):  # another program has changed the row
+                own_columns[name] = list(json.loads(columns))
         altered = {table.sql.name for table in tables if not database.has_columns_of(table.sql)}
         unchanged = {table.sql.name for table in tables if keep_rows and layouts.get(table.sql.name) == table.layout}
         kept = unchanged - altered

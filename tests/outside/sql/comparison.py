@@ -34,7 +34,7 @@ class DirectCopy:
         held = state.checkpoints.snapshot_at(seq)
         assert held is not None
         snapshot = Snapshot.from_export(Blocks(), held.export())
-        head = Head.of(snapshot, cluster="test", service="test:Test", seq=seq)
+        head = Head.of(snapshot, cluster="test", service="test:Test")
         tables = typed_tables(snapshot, json.loads(state.in_force.encoded_declarations(head.version)))
         with closing(self.reports.open()) as database:
             writer = CopyWriter(database, report=self.reported.append)

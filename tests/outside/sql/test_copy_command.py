@@ -105,13 +105,12 @@ def test_verify_only_reports_a_difference_and_the_next_run_repairs_it(
     copy_once(store, reports.address, "--verify")
 
 
-@pytest.mark.parametrize("change", ["next_offset = 77", "root = 'void'", "seq = NULL"])
-def test_a_damaged_head_is_repaired_and_not_taken_for_a_rollback(change: str, store: ProcessCluster, tmp_path: Path):
+def test_a_changed_head_is_repaired_and_not_taken_for_a_rollback(store: ProcessCluster, tmp_path: Path):
     reports = Reports(str(tmp_path / "copy.db"))
     copy_once(store, reports.address)
     head = reports.rows("SELECT * FROM bft_copy")
-    reports.rows(f"UPDATE bft_copy SET {change}")  # noqa: S608
-    copy_once(store, reports.address)
+    reports.rows("UPDATE bft_copy SET seq = seq + 1000000")
+    assert "the database was changed" in copy_once(store, reports.address)
     assert reports.rows("SELECT * FROM bft_copy") == head
 
 
@@ -146,23 +145,6 @@ def test_the_copy_is_rebuilt_without_its_cache(is_lost: bool, store: ProcessClus
     store.bft("kv", "put", "later", str(is_lost), "--cluster", store.directory)
     assert "rebuilding the copy" in copy_once(store, reports.address, "--cache", tmp_path / "cache")
     assert reports.rows("SELECT value FROM keys WHERE key = 'later'") == [(str(is_lost),)]
-
-
-@pytest.mark.parametrize(
-    ("change", "code", "reason"),
-    [("cluster = 'other'", 3, "cluster other"), ("seq = 999999", 8, "rolled back"), ("seq = seq", 8, "rolled back")],
-)
-def test_a_copy_of_a_different_history_is_replaced_only_with_rebuild(
-    change: str, code: int, reason: str, store, tmp_path: Path
-):
-    reports = Reports(str(tmp_path / "db"))
-    copy_once(store, reports.address)
-    reports.rows(f"UPDATE bft_copy SET root = '00', {change}")  # noqa: S608
-    before = reports.records("bft_copy")
-    assert reason in copy_once(store, reports.address, code=code)
-    assert reports.records("bft_copy") == before
-    copy_once(store, reports.address, "--rebuild")
-    assert reports.records("bft_copy") != before
 
 
 @pytest.mark.parametrize(

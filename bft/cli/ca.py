@@ -36,11 +36,12 @@ def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
 
     if metrics:
         from bft.ops.doctor.expiry import expiries
-        from bft.replica.monitoring.metrics import certificate_exposition
+        from bft.ops.metrics_file import exposition
+        from bft.replica.monitoring.metrics import expiry_metric
 
         directory.stat()
         ends_s = {each.holder: each.not_after // 10**9 for each in expiries(directory)}
-        click.echo(certificate_exposition(ends_s), nl=False)
+        click.echo(exposition([expiry_metric(ends_s)], directory), nl=False)
         return
     found = list(listed(directory, open_present(directory).config))
     if as_json:

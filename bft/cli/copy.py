@@ -100,6 +100,7 @@ def copy(
         progress=display.on_progress,
         report=warn,
     )
+    _write_metrics(metrics, None)  # so that an alert fires if the first load never succeeds
     if not (once or verify):
         protect_output()  # blocking on a slow reader of the output would let the copy fall behind
         for number in (signal.SIGTERM, signal.SIGINT):  # a load may take long, and the database rolls it back
@@ -113,6 +114,14 @@ def copy(
             asyncio.run(Copier(options).run())
     finally:
         clear_progress()
+
+
+def _write_metrics(path: Path | None, status: "CopyStatus | None") -> None:
+    from bft.ops.copy.metrics import metrics_of
+    from bft.ops.metrics_file import write_metrics
+
+    if path is not None:
+        write_metrics(path, metrics_of(status), replace=status is not None)
 
 
 class _Display:
@@ -136,13 +145,10 @@ class _Display:
             click.echo(text, err=True)
 
     def on_status(self, status: "CopyStatus") -> None:
-        from bft.ops.copy.metrics import registry_of
         from bft.ops.descriptions.commands import moment
-        from bft.ops.metrics_file import write_metrics
 
         self._shown_at = None
-        if self._metrics is not None:
-            write_metrics(self._metrics, registry_of(status))
+        _write_metrics(self._metrics, status)
         line = f"{status.database} has the state after batch {status.head.seq}, at {moment(status.head.time_ns)}"
         if status.set_aside:
             line += f"; rows that are only listed in bft_set_aside: {status.set_aside:,}"

@@ -107,6 +107,7 @@ def sync(
             "--fresh and --without require --cluster and cannot be used with --from, which only reads files"
         )
     cosigners = [_witness(key, url) for key, url in witnesses]
+    _write_metrics(metrics, None)  # so that an alert fires if no sync ever succeeds
     at_least = 0
     if cluster is None or is_offline:
         origin = Origin.offline(archive, cluster, replica, warn)
@@ -167,12 +168,12 @@ def _witness_key(text: str) -> "NoteKey":
         raise click.BadParameter(str(error), param_hint="--witness") from error
 
 
-def _write_metrics(path: Path | None, synced: "Synced") -> None:
-    from bft.ops.journal.metrics import registry_of
+def _write_metrics(path: Path | None, synced: "Synced | None") -> None:
+    from bft.ops.journal.metrics import metrics_of
     from bft.ops.metrics_file import write_metrics
 
     if path is not None:
-        write_metrics(path, registry_of(synced))
+        write_metrics(path, metrics_of(synced), replace=synced is not None)
 
 
 def _why_empty(archive: Path, cluster: Path | None, replica: Path | None) -> str:

@@ -1,16 +1,18 @@
 """Writes a command's metrics to a file for the textfile collector of Prometheus's node exporter.
 
-The file keeps the lies that earlier runs have detected, so a restart does not silence an alert.
+The file keeps the lies that earlier runs have detected, so a restart does not silence an alert.  Every series has
+the file's path as its `reporter`, because the exporter drops a duplicate: findings/node-exporter-duplicate-series.sh
 """
 
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import Metric, generate_latest
+from prometheus_client.registry import Collector
 
 from bft.client.lie_metrics import lie_exposition, split_exposition
 from bft.client.lies import LIES
@@ -21,15 +23,32 @@ from bft.ops.progress import Report
 _WRITING: Final = threading.Lock()
 
 
-def write_metrics(path: Path, registry: CollectorRegistry | None = None) -> None:
-    """Add new lies to the file, and replace its other metrics with `registry`, if any.  Raises EnvironmentFailure."""
+def exposition(metrics: Iterable[Metric], reporter: Path) -> bytes:
+    """Return the metrics in Prometheus's text format, with the label `reporter`."""
+
+    class Labelled(Collector):
+        def collect(self) -> Iterator[Metric]:
+            for metric in metrics:
+                for sample in metric.samples:
+                    sample.labels["reporter"] = _label_of(reporter)
+                yield metric
+
+    return generate_latest(Labelled())
+
+
+def _label_of(path: Path) -> str:
+    return plain(str(path.resolve()))
+
+
+def write_metrics(path: Path, metrics: Iterable[Metric], *, replace: bool = True) -> None:
+    """Add new lies to the file.  Write `metrics` if it has no others, or with `replace`.  Raises EnvironmentFailure."""
     temporary = path.with_name(f"{path.name}.{os.getpid()}")
     with _WRITING:
         try:
             lies, others = split_exposition(path.read_text("utf-8", "replace") if path.is_file() else "")
-            if registry is not None:
-                others = generate_latest(registry)
-            temporary.write_bytes(others + lie_exposition(plain(path.name), lies))
+            if replace or not others:
+                others = exposition(metrics, path)
+            temporary.write_bytes(others + lie_exposition(_label_of(path), lies))
             temporary.replace(path)
         except OSError as error:
             with suppress(OSError):
@@ -43,7 +62,7 @@ def exporting_lies(path: Path, report: Report) -> Iterator[None]:
 
     def on_lie() -> None:
         try:
-            write_metrics(path)
+            write_metrics(path, (), replace=False)
         except EnvironmentFailure as error:
             report(f"warning: could not write the metrics: {error}")
 

@@ -129,10 +129,10 @@ groups:
         expr: >
           count by (job, holder) (group by (job, instance, holder) (bft_certificate_expiry_timestamp_seconds - time() < 30 * 86400))
           >= on (job) group_left job:bft_reports_needed{instance=""}
-          or count by (job, holder) (bft_certificate_expiry_timestamp_seconds{job!~"bft|bft/.+"} - time() < 30 * 86400)
+          or count by (job, reporter, holder) (bft_certificate_expiry_timestamp_seconds{job!~"bft|bft/.+"} - time() < 30 * 86400)
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.holder }} expires within 30 days. Run `bft doctor` to see how to renew it."
+          summary: "The certificate of {{ $labels.holder }}{{ with $labels.reporter }} in {{ . }}{{ end }} expires within 30 days. Run `bft doctor` to see how to renew it."
       - alert: BftServiceFails
         expr: >
           count by (job, occasion) (group by (job, instance, occasion) (increase(bft_service_failures_total[30m]) > 0))
@@ -231,13 +231,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The archive of {{ $labels.archive }} is behind by half of the journal that {{ $labels.instance }} can keep. Sync it before batches are lost."
+      # Both times are 0 until the first success, for which `for` allows some time.
       - alert: BftArchiveSyncFails
-        expr: group by (job, instance) (time() - bft_archive_success_timestamp_seconds > 7200)
+        expr: group by (job, instance, reporter) (time() - bft_archive_success_timestamp_seconds > 6600)
+        for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The archive at {{ $labels.instance }} has not been synced for two hours. See the log of `bft journal sync` for the reason."
+          summary: "The archive of {{ $labels.reporter }} at {{ $labels.instance }} has not been synced for two hours, or never. See the log of `bft journal sync` for the reason."
       - alert: BftCopyLags
-        expr: group by (job, instance) (time() - bft_copy_current_timestamp_seconds > 600)
+        expr: group by (job, instance, reporter) (time() - bft_copy_current_timestamp_seconds > 300)
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The SQL copy at {{ $labels.instance }} is more than ten minutes behind. See the log of `bft copy` for the reason."
+          summary: "The SQL copy of {{ $labels.reporter }} at {{ $labels.instance }} is more than five minutes behind, or still empty. See the log of `bft copy` for the reason."

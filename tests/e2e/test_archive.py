@@ -119,7 +119,7 @@ def test_the_sdk_iterates_the_journal_without_a_session_and_follows_it(working: 
 def test_the_replicas_track_the_progress_of_an_archive(working: ProcessCluster, tmp_path: Path) -> None:
     journal(working, "sync", tmp_path / "a", "--fresh", "--metrics", tmp_path / "archive.prom")
     size = size_of(tmp_path / "a")
-    assert f"bft_archive_size {size}.0" in (tmp_path / "archive.prom").read_text()
+    assert f'bft_archive_size{{reporter="{tmp_path}/archive.prom"}} {size}.0' in (tmp_path / "archive.prom").read_text()
     reports = [each["journal_risks"]["archives"] for each in working.status()["replicas"]]
     assert [[(each["name"], each["size"]) for each in said] for said in reports].count([("admin", size)]) >= 2
 

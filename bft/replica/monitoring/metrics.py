@@ -70,19 +70,8 @@ def exposition(status: ProcessStatus) -> bytes:
     return generate_latest(registry)
 
 
-def certificate_exposition(ends_s: Mapping[str, int]) -> bytes:
-    """Render certificate expiry times by holder in the Prometheus text format, using the replicas' metric name."""
-
-    class Ends(Collector):
-        def collect(self) -> Iterator[Metric]:
-            yield _expiries(ends_s)
-
-    registry = CollectorRegistry()
-    registry.register(Ends())
-    return generate_latest(registry)
-
-
-def _expiries(ends_s: Mapping[str, int]) -> Metric:
+def expiry_metric(ends_s: Mapping[str, int]) -> Metric:
+    """Return the expiry times of certificates, by holder."""
     family = GaugeMetricFamily(
         "bft_certificate_expiry_timestamp_seconds", "When a holder's certificate expires", labels=["holder"]
     )
@@ -158,7 +147,7 @@ class StatusCollector(Collector):
             queues.add_metric([name], size)
         yield queues
         yield _crowded(status.crowded_identities)
-        yield _expiries({each.name: each.not_after for each in status.certificates})
+        yield expiry_metric({each.name: each.not_after for each in status.certificates})
         phases = GaugeMetricFamily(
             "bft_phase_seconds", "Median time of sampled batches from one phase to the next", labels=["phase"]
         )

@@ -233,7 +233,8 @@ def test_a_copy_stays_correct_through_faults_upgrades_and_a_restore(postgres: Po
             wait_until(is_migrated)
             assert reports.rows("SELECT count(*) FROM rows WHERE value = -key") == [(ROWS - 1,)]
             assert reports.records("notes") == []
-            wait_until(lambda: "bft_copy_set_aside_rows 1.0" in log.with_suffix(".prom").read_text())
+            metrics = log.with_suffix(".prom")
+            wait_until(lambda: f'bft_copy_set_aside_rows{{reporter="{metrics}"}} 1.0' in metrics.read_text())
             shop.bft("backup", shop.directory, "--fresh", "--out", tmp_path / "backup")
 
             postgres.crash()

@@ -10,6 +10,7 @@ import subprocess
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
@@ -140,6 +141,7 @@ FORGERIES: Series = {  # a smaller cluster, each claim twice, and series with th
 }
 COPIED = "bft_copy_current_timestamp_seconds"
 SYNCED = "bft_archive_success_timestamp_seconds"
+NEVER = -50 * 365 * DAY_S  # the time 0, because promtool's clock begins in 1970
 EXPIRY = 'bft_certificate_expiry_timestamp_seconds{holder="bob"}'
 
 SCENES = {
@@ -195,6 +197,11 @@ SCENES = {
     .add([1, 2, 3], {"bft_disk_space_low": 1}),
     "a copy is current": quiet().add([0]).add_series([9], {COPIED: f"0+60x{MINUTES}"}, "node"),
     "a copy lags": fires("BftCopyLags").add([0]).add_series([9], {COPIED: -600}, "node"),
+    "a first load keeps failing": Scene({"BftCopyLags"}, 12).add([0]).add_series([9], {COPIED: NEVER}, "node"),
+    "a first load or sync has just begun": Scene(set(), 4)
+    .add([0])
+    .add_series([9], {COPIED: NEVER, SYNCED: NEVER}, "node"),
+    "a first sync keeps failing": Scene({"BftArchiveSyncFails"}, 12).add([0]).add_series([9], {SYNCED: NEVER}, "node"),
     "an archive is synced": quiet().add([0]).add_series([9], {SYNCED: f"0+60x{MINUTES}"}, "node"),
     "an archive is not synced": fires("BftArchiveSyncFails").add([0]).add_series([9], {SYNCED: -7200}, "node"),
     "the CA lists a lasting certificate": quiet().add([0]).add_series([9], {EXPIRY: 40 * DAY_S}, "node"),
@@ -231,6 +238,23 @@ def test_exactly_the_expected_alerts_fire_in_each_scenario(tmp_path):
             "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1} for alert in scene.firing],
         }
         tests.append({"name": name, "interval": "1m", "input_series": scene.series, "promql_expr_test": [check]})
+    run_promtool(tests, tmp_path)
+
+
+@pytest.mark.needs("promtool")
+@pytest.mark.parametrize("metric", [COPIED, SYNCED, "bft_certificate_expiry_timestamp_seconds"])
+def test_each_file_on_a_machine_has_its_own_alert(metric, tmp_path):
+    reporters = [f'{{reporter="{name}"}}' for name in ("first", "second")]
+    scene = quiet().add_series([9], {metric + reporter: NEVER for reporter in reporters}, "node")
+    check = {
+        "expr": 'group by (reporter) (ALERTS{alertstate="firing", job="node"})',
+        "eval_time": "12m",
+        "exp_samples": [{"labels": reporter, "value": 1} for reporter in reporters],
+    }
+    run_promtool([{"interval": "1m", "input_series": scene.series, "promql_expr_test": [check]}], tmp_path)
+
+
+def run_promtool(tests: list[Any], tmp_path: Path) -> None:
     file = tmp_path / "scenes.json"
     # Evaluate between the samples, as a real server does: findings/promtool-passes-silent-alert.sh
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "53s", "tests": tests}))

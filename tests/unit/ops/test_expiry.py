@@ -76,11 +76,16 @@ def test_ca_metrics_and_listings_include_certificates_that_no_replica_sees(capsy
     bft("ca gateway c alice --days 2")
     bft("ca show c --metrics")
     shown = capsys.readouterr().out
-    ends = dict(re.findall(r'bft_certificate_expiry_timestamp_seconds\{holder="(.*)"\} (.*)', shown))
+    ends = dict(re.findall(r'bft_certificate_expiry_timestamp_seconds\{holder="(.*?)".*\} (.*)', shown))
     assert set(ends) == {"admin", "default", "caller alice"}
     assert float(ends["caller alice"]) == GatewayCertificate.load(Path("alice.crt")).not_after // 10**9
     bft("ca show c")
     assert re.search("caller alice .* expires soon", capsys.readouterr().out)
+
+
+def test_ca_metrics_name_their_directory_so_that_two_clusters_share_no_series(capsys):
+    bft("ca show c --metrics")
+    assert f'{{holder="admin",reporter="{Path("c").resolve()}"}}' in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from bft.common.config.status import JournalExtent
 from bft.ops.copy import metrics as copy_metrics
 from bft.ops.copy.copier import CopyStatus
 from bft.ops.copy.writer import Head
-from bft.ops.journal.metrics import registry_of
+from bft.ops.journal.metrics import metrics_of
 from bft.ops.journal.sync import Synced
 from bft.replica.monitoring import metrics
 from tests.unit.ops.reports import up
@@ -34,7 +34,7 @@ def exported(**changes: Any) -> CollectorRegistry:
 def all_names() -> set[str]:
     some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us", "crowded_identities")}
     registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "error": ""}])
-    families = [*registry.collect(), *registry_of(Synced(0, 0, None, 0, "")).collect()]
+    families = [*registry.collect(), *metrics_of(Synced(0, 0, None, 0, ""))]
     head = Head(cluster="", service="", version=1, seq=0, time_ns=0, next_offset=1, root="")
-    families += copy_metrics.registry_of(CopyStatus("copy.db", head, 0, 0.0)).collect()
+    families += copy_metrics.metrics_of(CopyStatus("copy.db", head, 0, 0.0))
     return {sample.name for family in families for sample in family.samples} | {METRIC}

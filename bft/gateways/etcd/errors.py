@@ -7,8 +7,8 @@ in this package that begins with `etcdserver:`, `mvcc:` or `grpc:`.
 from enum import IntEnum
 from typing import Final
 
-from bft.client import NotAuthorised
-from bft.errors import ApplicationError, BftError, Overloaded
+from bft.errors import ApplicationError, BftError, Overloaded, Timeout
+from bft.gateways.disclosure import public_text
 
 _TEXT_LENGTH_MAX: Final = 1000  # clients reject large trailers
 
@@ -98,11 +98,11 @@ def refusal_of(error: BftError) -> Refused:
     match error:
         case ApplicationError(code="importing"):
             return Refused(GrpcStatus.UNAVAILABLE, str(error))
-        case NotAuthorised():  # not the caller's fault: another gateway may serve the call
-            return Refused(GrpcStatus.UNAVAILABLE, f"the cluster refused the gateway: {error}")
         case Overloaded() | ApplicationError(code="history_full"):
             return Refused(GrpcStatus.RESOURCE_EXHAUSTED, f"etcdserver: too many requests: {error}")
         case ApplicationError():
             return _OF_SERVICE.get(error.code) or Refused(GrpcStatus.INVALID_ARGUMENT, f"{error.code}: {error}")
-        case _:
-            return Refused(GrpcStatus.UNAVAILABLE, str(error))
+        case Timeout(ambiguous=False):
+            return Refused(GrpcStatus.UNAVAILABLE, f"the operation was not sent: {public_text(error)}")
+        case _:  # not the caller's fault: another gateway may serve the call
+            return Refused(GrpcStatus.UNAVAILABLE, public_text(error))

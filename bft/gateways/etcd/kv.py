@@ -5,7 +5,7 @@ from typing import Final
 from bft import kv
 from bft.errors import ApplicationError, Overloaded, Timeout
 from bft.gateways.etcd.checks import check_delete, check_put, check_range, check_transaction, keys_of
-from bft.gateways.etcd.errors import TOO_MANY_OPERATIONS
+from bft.gateways.etcd.errors import TOO_MANY_OPERATIONS, GrpcStatus, Refused
 from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.messages import (
     CompactionRequest,
@@ -67,7 +67,7 @@ class KVService:
                 if not deleted:
                     raise
                 text = f"the cluster deleted {deleted} keys, but did not confirm the rest in time: repeat the call"
-                raise Timeout(text, ambiguous=True) from None
+                raise Refused(GrpcStatus.UNAVAILABLE, text) from None
             deleted += part.deleted
             if part.next is None:
                 return DeleteRangeResponse(header=self._gateway.header(part.revision), deleted=deleted)
@@ -100,7 +100,6 @@ class KVService:
                 raise
             # The read's error would tell the client that nothing was written.
             reason = error if isinstance(error, ApplicationError) else "the cluster did not answer in time"
-            raise Timeout(
-                f"the transaction was executed, but its ranges could not be read: {reason}", ambiguous=True
-            ) from None
+            text = f"the transaction was executed, but its ranges could not be read: {reason}"
+            raise Refused(GrpcStatus.UNAVAILABLE, text) from None
         return answer

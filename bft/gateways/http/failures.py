@@ -11,6 +11,7 @@ from aiohttp import web
 
 from bft.client import ClientClosed, EventsGone, NoReceipt, NotAuthorised, NotSignedYet, ReceiptGone, ResultLost
 from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, RolledBack, Timeout
+from bft.gateways.disclosure import public_text
 from bft.protocol.rules.refusals import DENIED
 
 _EXECUTED: Final = {HTTPStatus.GATEWAY_TIMEOUT: "maybe", HTTPStatus.BAD_GATEWAY: "yes"}
@@ -55,16 +56,16 @@ def failure_of_receipt(error: BftError) -> HttpFailure:
             text = "the replicas will sign the receipt at their next checkpoint: try again, or use fresh=true"
             return HttpFailure(HTTPStatus.SERVICE_UNAVAILABLE, "not_signed_yet", text, retry_after=1)
         case ReceiptGone():
-            return HttpFailure(HTTPStatus.GONE, "receipt_gone", str(error))
+            return HttpFailure(HTTPStatus.GONE, "receipt_gone", public_text(error))
         case ApplicationError() | Overloaded():
             return failure_of(error)
         case _:
-            return unavailable(str(error))
+            return unavailable(public_text(error))
 
 
 def failure_of(error: BftError) -> HttpFailure:
     """Convert an SDK error to an HTTP error.  The outcome is reported as unknown unless the error proves otherwise."""
-    text = str(error)
+    text = public_text(error)
     match error:
         case ApplicationError(code=code, message=message):
             return HttpFailure(

@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from bft import kv
-from bft.errors import Timeout
-from bft.gateways.etcd.errors import COMPACTED, PERMISSION_DENIED
+from bft.gateways.etcd.errors import COMPACTED, PERMISSION_DENIED, Refused
 from bft.gateways.etcd.kv import KVService
 from bft.gateways.etcd.maintenance import MaintenanceService
 from bft.gateways.etcd.messages import (
@@ -243,7 +242,7 @@ async def test_a_committed_transaction_is_reported_as_executed_if_its_results_ar
     fill(cluster, 3, LARGE)
     cluster.meanwhile = [kv.encode_status()]  # a batch, which removes the history
     async with gateway_on(cluster) as gateway:
-        with pytest.raises(Timeout, match="executed"):
+        with pytest.raises(Refused, match="executed"):
             await KVService(gateway).txn(TxnRequest(success=[get(**ALL), put(b"k/z")]))
 
 

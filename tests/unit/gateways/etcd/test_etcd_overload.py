@@ -11,6 +11,7 @@ from bft.errors import Timeout
 from bft.gateways.etcd import leases, locks
 from bft.gateways.etcd import messages as m
 from bft.gateways.etcd.calls import timeout_in
+from bft.gateways.etcd.errors import Refused
 from bft.gateways.etcd.feeds import Feeds
 from bft.gateways.etcd.kv import KVService
 from bft.gateways.limits import Exhausted, Holdings, Limited
@@ -57,7 +58,7 @@ async def test_an_executed_transaction_is_not_reported_as_unsent_when_its_next_p
         cluster.put(b"%d" % number, bytes(900_000))
     monkeypatch.setattr(cluster, "query", unsent)
     async with gateway_on(cluster) as gateway:
-        with pytest.raises(Timeout, match="was executed"):
+        with pytest.raises(Refused, match="was executed"):
             await KVService(gateway).delete_range(m.DeleteRangeRequest(key=b"0", range_end=b"9", prev_kv=True))
 
 

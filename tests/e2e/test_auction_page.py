@@ -159,13 +159,47 @@ def logged_in(folder: Path, origin: str, user: str) -> Iterator[Tab]:
 
 
 def press_button(tab: Tab, lot: UUID) -> None:
-    """A click by coordinates can miss, because the button moves while other lots are still loading."""
     tab.evaluate(f"document.querySelector('[id=\"{lot}\"] button').click()")
 
 
 def bid(tab: Tab, lot: UUID, price: str) -> None:
     tab.evaluate(f"document.querySelector('[id=\"{lot}\"] input').value = {price!r}")
     press_button(tab, lot)
+
+
+# Stands in for the provider and the gateway.  It holds back all lots but the open one until `loadTheRest` is called.
+SLOW_GATEWAY = """
+sessionStorage.state = "known";
+const rest = new Promise((resolve) => (window.loadTheRest = resolve));
+const lot = { title: "Clock", floor: "50.00", closes: "2999-01-01T00:00:00Z", status: "open", winner: null };
+const sold = { ...lot, title: "A cabinet of walnut", status: "settled", price: "1200.00", winner: "user owner/alice" };
+const lots = { open: [lot], closed: [], settled: Array(40).fill(sold) };
+window.fetch = async (url, options) => {
+  if (!url.includes("/find")) return Response.json({ token_endpoint: "token", id_token: "token" });
+  const { status } = JSON.parse(options.body);
+  if (status !== "open") await rest;
+  return Response.json({ items: lots[status].map((row, number) => ({ key: status + number, row })) });
+};
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.needs("chromium")
+def test_the_button_stays_in_its_place_while_other_lots_load(tmp_path: Path) -> None:
+    port = free_base_port(1)
+    files = ROOT / "docs" / "examples" / "auction" / "page"
+    place = "document.querySelector('button').getBoundingClientRect().toJSON()"
+    with (
+        serving(files, sys.executable, "-um", "http.server", str(port), "--bind", "127.0.0.1"),
+        chromium(tmp_path / "profile") as tab,
+    ):
+        tab.call("Page.addScriptToEvaluateOnNewDocument", source=SLOW_GATEWAY)
+        tab.call("Page.navigate", url=f"http://127.0.0.1:{port}/?state=known")
+        await_text(tab, "Clock")
+        before = tab.evaluate(place)
+        tab.evaluate("loadTheRest()")
+        await_text(tab, "walnut")
+        assert tab.evaluate(place) == before
 
 
 def refusal_of_a_huge_token(tab: Tab) -> object:

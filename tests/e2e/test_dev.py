@@ -20,7 +20,7 @@ from bft.common.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until
-from tests.unit.common.proofs.chromium import chromium
+from tests.unit.common.proofs.chromium import Tab, chromium
 
 pytestmark = pytest.mark.e2e
 
@@ -337,6 +337,37 @@ def test_only_its_own_page_can_use_the_gateway(author: Author) -> None:
     own = {"Origin": author.url, "Sec-Fetch-Site": "same-origin"}
     others = [own | {"Sec-Fetch-Site": "same-site"}, own | {"Host": "example.com"}, {"Origin": "http://example.com"}]
     assert [author.post("/texts", b"{}", headers) for headers in (own, *others)] == [200, 403, 403, 403]
+
+
+@pytest.fixture
+def page(author: Author, tmp_path: Path) -> Iterator[Tab]:
+    with chromium(tmp_path / "profile") as tab:
+        tab.call("Page.navigate", url=author.url)
+        wait_until(lambda: tab.evaluate("document.querySelector('.opblock') !== null"))
+        yield tab
+
+
+@pytest.mark.slow
+@pytest.mark.needs("chromium")
+def test_the_page_groups_the_calls_and_puts_receipts_last(page: Tab) -> None:
+    shown = page.evaluate(
+        "Array.from(document.querySelectorAll('[data-tag], [data-path]'), ({ dataset }) => dataset.tag ?? dataset.path)"
+    )
+    assert shown == [
+        *("Operations", "/add", "/remove", "Queries", "/texts"),
+        *("Tables", "/tables/list", "/tables/get", "/tables/page", "Events", "/subscribe"),
+        *("Receipts", "/add/receipt", "/remove/receipt", "/texts/receipt", "/receipt"),
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.needs("chromium")
+def test_the_page_describes_each_error_once(page: Tab) -> None:
+    page.evaluate(
+        "for (const each of document.querySelectorAll('.opblock-post .opblock-summary-control')) each.click()"
+    )
+    wait_until(lambda: page.evaluate("!document.querySelector('.opblock-post:not(:has(.responses-table))')"))
+    assert page.evaluate("document.querySelector('#viewer').textContent").count("The body is too large.") == 1
 
 
 @pytest.mark.slow

@@ -9,10 +9,12 @@ import pytest
 from bft.errors import ExitCode, ServiceError
 from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
+from bft.ops.progress import ignore
 from bft.ops.trial.upgrade_trial import try_upgrade
 from bft.protocol.rules.versions import NEWEST, OLDEST
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
+from tests.e2e.stand_in_host import use_a_stand_in_host
 
 pytestmark = pytest.mark.e2e
 
@@ -57,7 +59,27 @@ def test_calls_before_a_checkpoint_are_tried_whether_the_replicas_are_local_or_n
             try_upgrade(ClusterDirectory.open(directory), Versions(NEWEST, 1), report=told.append)
         patch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=0))
         try_upgrade(ClusterDirectory.open(directory), Versions(NEWEST, 1), report=told.append)
-    assert ("fresh backup" in told[0], "a copy needs" in told[-1]) == (True, True)
+    assert ("fresh backup" in told[0], "MiB are free" in told[-1]) == (True, True)
+
+
+@pytest.mark.slow
+def test_calls_are_read_from_the_own_host_if_the_policy_lets_nobody_read_the_journal(
+    directory: Path, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = make_shop(directory)
+    shop.up()
+    call(shop, "refund", "item=vase")
+    policy = directory.parent / "policy.toml"
+    policy.write_text("access_control = true\n")
+    shop.bft("policy", "apply", policy, "--cluster", directory)
+    shop.bft("backup", directory, "--fresh", "--out", directory.parent / "backup")  # the call precedes a checkpoint
+    wait_until(lambda: len(list(directory.glob("replica-*/data/journal/0000000000000001"))) == 4)
+    code.install(refund="raise KeyError(item)")
+    with monkeypatch.context() as patch:
+        use_a_stand_in_host(shop, directory, patch)
+        patch.setattr(ClusterDirectory, "local", [])
+        with pytest.raises(ServiceError, match="fails on data or calls"):
+            try_upgrade(ClusterDirectory.open(directory), Versions(NEWEST, 1), report=ignore)
 
 
 def test_an_oversized_row_blocks_the_upgrade_unless_the_trial_is_skipped(

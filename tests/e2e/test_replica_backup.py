@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import shutil
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,7 +16,6 @@ from bft.client import connect
 from bft.errors import EnvironmentFailure, ExitCode
 from bft.ops.directory import ClusterDirectory, replicas_by_key
 from bft.ops.free_addresses import free_base_port
-from bft.ops.machines.hosts import CURRENT, REPLICAS, add_directories
 from bft.ops.progress import ignore
 from bft.ops.restore.backup import take_backup
 from bft.ops.running.lifecycle import NotReady
@@ -25,6 +23,7 @@ from bft.ops.running.rolling_restart import require_execution
 from bft.replica.storage import data_copy
 from bft.replica.storage.records import RecordType
 from tests.e2e.harness import ROOT, ProcessCluster, kill, load, make, set_protocol, stop, wait_until
+from tests.e2e.stand_in_host import use_a_stand_in_host
 from tests.unit.ops.reports import down, up
 
 pytestmark = pytest.mark.e2e
@@ -122,16 +121,10 @@ def test_one_command_backs_up_every_disk_that_is_left(crashed: ProcessCluster, t
 
 
 def move_to_a_stand_in_host(cluster: ProcessCluster, host: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The `ssh` runs its command here, without sudo and with other paths.  test_hosts.py has real hosts."""
     host.mkdir()
-    replicas = replicas_by_key(cluster.directory)
-    add_directories(cluster.directory, {key: path.name for key, path in replicas.items()})
-    for path in replicas.values():
+    use_a_stand_in_host(cluster, host, monkeypatch)
+    for path in replicas_by_key(cluster.directory).values():
         path.rename(host / path.name)
-    edits = f"s|^sudo [^ ]* \\(--user=bft\\)*||; s|{REPLICAS}|{host}|g; s|{CURRENT}|{Path(sys.executable).parents[1]}|g"
-    (host / "ssh").write_text(f'#!/bin/sh\nfor last; do :; done\nsh -c "$(printf %s "$last" | sed \'{edits}\')"')
-    (host / "ssh").chmod(0o755)
-    monkeypatch.setenv("PATH", str(host), prepend=os.pathsep)
 
 
 def test_a_backup_is_not_downloaded_without_room_for_it(crashed: ProcessCluster, tmp_path, monkeypatch) -> None:

@@ -57,8 +57,7 @@ class Twin:
         self._start()
 
     def _start(self) -> None:
-        seed = 2 if os.environ.get("PYTHONHASHSEED") == "1" else 1
-        self._child = Child(partial(_serve, self._load), is_fresh=True, hash_seed=seed)
+        self._child = Child(partial(_serve, self._load), is_fresh=True)
 
     def run(self, workspace: Workspace, name: str, first: Callable[[], Any], arguments: tuple[Any, ...]) -> Any:
         """Run `first`, undo it, and have the second process call the service's method `name` in its place.

@@ -61,17 +61,14 @@ class Child:
     The child has only the calling thread, so `work` must not use this process's event loop, or anything that another
     thread serves or locks.  The result of `work` is the child's last message.
 
-    A fork inherits all imports.  With `is_fresh`, the child starts a new interpreter, and `work` must be picklable.
-    A fork also inherits the hash seed, but a new interpreter can be given a `hash_seed`.
+    A fork inherits all imports and the hash seed.  With `is_fresh`, it inherits neither, and `work` must be picklable.
     """
 
-    def __init__(
-        self, work: Callable[["Parent"], object], *, is_fresh: bool = False, hash_seed: int | None = None
-    ) -> None:
+    def __init__(self, work: Callable[["Parent"], object], *, is_fresh: bool = False) -> None:
         forking = multiprocessing.get_context("fork")
         self._connection, other_end = forking.Pipe()
         parent = Parent(other_end, os.getpid())
-        arguments = partial(_start_interpreter, hash_seed) if is_fresh else work, parent, self._connection
+        arguments = _start_interpreter if is_fresh else work, parent, self._connection
         with other_end, _allowing_children():
             self._process: Final = forking.Process(target=_begin, args=arguments)
             self._process.start()
@@ -170,11 +167,10 @@ def _without_parent(work: Callable[[], T], _parent: Parent) -> T:
     return work()
 
 
-def _start_interpreter(hash_seed: int | None, parent: Parent) -> None:
-    if hash_seed is not None:
-        os.environ["PYTHONHASHSEED"] = str(hash_seed)
+def _start_interpreter(parent: Parent) -> None:
     descriptor = parent.connection.fileno()
     os.set_inheritable(descriptor, True)
+    os.environ["PYTHONHASHSEED"] = "random"
     program = f"import sys; sys.path[:] = sys.argv[1:]; import {__name__}; {__name__}._continue_on({descriptor})"
     os.execv(sys.executable, [sys.executable, "-P", "-c", program, *sys.path])  # noqa: S606 (this very module)
 

@@ -121,14 +121,14 @@ def take_backup(
                 if epochs is earlier:  # otherwise the members changed during the backup
                     raise
     except (NoQuorum, Timeout, NotAuthorised) as error:
-        own = _own_replicas(cluster)
+        own = own_replicas(cluster)
         if own and isinstance(error, NoRight):
             source = _replica_that_saved(cluster, due, own)
             note = f"{error}; backing up from the files of replica {source} instead"
             if not fresh:
                 note += ", so the backup is only as recent as that replica"
             report(note)
-            return _back_up_own(cluster, source, out, report)
+            return back_up_own(cluster, source, out, report)
         command = f"{quote(str(directory))} --from-disks --out FOLDER" if own else "REPLICA_DIRECTORY --out FILE"
         error.args = (f"{error}; a replica's operator can run `bft backup {command}` without permission or a quorum",)
         raise
@@ -140,7 +140,7 @@ def back_up_from_disks(cluster: ClusterDirectory, folder: Path, report: Report =
     A replica that fails is only reported.  Raises BftError if all of them do.
     """
     _require_new(folder)
-    own = _own_replicas(cluster)
+    own = own_replicas(cluster)
     if not own:
         raise EnvironmentFailure(
             f"no replica runs from {cluster.directory} or was installed from it; run `bft backup REPLICA_DIRECTORY "
@@ -151,7 +151,7 @@ def back_up_from_disks(cluster: ClusterDirectory, folder: Path, report: Report =
     for replica in own:
         out = folder / f"replica-{replica}.backup"
         try:
-            saved[out] = _back_up_own(cluster, replica, out, report)
+            saved[out] = back_up_own(cluster, replica, out, report)
         except BftError as error:
             report(f"warning: replica {replica}: {error}")
     if not any(folder.iterdir()):
@@ -160,11 +160,13 @@ def back_up_from_disks(cluster: ClusterDirectory, folder: Path, report: Report =
     return saved
 
 
-def _own_replicas(cluster: ClusterDirectory) -> list[int]:
+def own_replicas(cluster: ClusterDirectory) -> list[int]:
+    """Return the replicas whose files the member can read, here or on their hosts."""
     return cluster.local or list(units_of(cluster.directory, cluster.config))
 
 
-def _back_up_own(cluster: ClusterDirectory, replica: int, out: Path, report: Report) -> SavedBackup:
+def back_up_own(cluster: ClusterDirectory, replica: int, out: Path, report: Report) -> SavedBackup:
+    """Back up the files of one of `own_replicas`.  Raises BftError."""
     if replica in cluster.local:
         return back_up_replica(cluster.replica(replica), out)
     unit = units_of(cluster.directory, cluster.config)[replica]

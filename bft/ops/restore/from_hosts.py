@@ -1,11 +1,11 @@
-"""Has a host back up its replica's files, and downloads that backup with the releases that the replica keeps.
+"""Has a host back up its replica's files, and downloads that backup, the replica's releases or its journal.
 
 The host may lie.  It chooses no file's name, each size is checked against the free space, the backup is verified, and a
 release is saved under the digest of its contents.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final
@@ -19,6 +19,7 @@ from bft.ops.machines import ssh
 from bft.ops.machines.hosts import AS_USER, BFT, Unit
 from bft.ops.machines.service_check import SERVICE_LINK
 from bft.ops.progress import Report
+from bft.replica.storage.journal import JOURNAL, segment_name
 
 _TIMEOUT_S: Final = 3600.0
 _LINES_MAX: Final = 256  # messages, and headers of files
@@ -37,17 +38,19 @@ for file in "$scratch/backup" "$3" "$2"/data/releases/*.zip; do
 done
 exit $code
 """
+_SEGMENTS_SCRIPT: Final = """\
+for file; do
+  [ -e "$file" ] || file=/dev/null
+  echo "file of $(wc -c < "$file") bytes" && cat "$file" || exit
+done
+"""
 
 
 def download_backup(cluster: ClusterDirectory, unit: Unit, scratch: Path, report: Report) -> Path:
     """Return the unverified backup, in the empty folder `scratch`.  Raises EnvironmentFailure or OSError."""
-    words = [*AS_USER, "sh", "-c", _SCRIPT, "sh", BFT, str(unit.directory), str(SERVICE_LINK)]
-    messages: list[str] = []
-    with ssh.started(unit.host, words, timeout_s=_TIMEOUT_S) as (process, output):
-        files = list(_receive(output, scratch, messages))
-        code = process.wait()
+    files, code, output = _download(unit, _SCRIPT, [BFT, unit.directory, SERVICE_LINK], scratch)
     if not files or code not in (ExitCode.OK, ExitCode.DATA_DIRECTORY):
-        raise ssh.failure(unit.host, ["bft", "backup", str(unit.directory)], code, "\n".join(messages))
+        raise ssh.failure(unit.host, ["bft", "backup", str(unit.directory)], code, output)
     if code:
         report(f"warning: the data on {unit.host} is damaged, so its backup contains only the undamaged part")
     backup, *releases = files
@@ -57,6 +60,27 @@ def download_backup(cluster: ClusterDirectory, unit: Unit, scratch: Path, report
             with suppress(OSError):  # the user may not have write permission, and the backup matters more
                 keep(cluster.directory, release)
     return backup
+
+
+def download_journal(unit: Unit, wanted: range, interval: int, data: Path) -> None:
+    """Save the unverified segments that contain the batches in the empty folder `data`.  A missing one is empty."""
+    names = [segment_name(first) for first in range(1, wanted.stop, interval)[(wanted.start - 1) // interval :]]
+    folder = unit.directory / "data" / JOURNAL
+    files, code, output = _download(unit, _SEGMENTS_SCRIPT, [folder / name for name in names], data)
+    if code:
+        raise ssh.failure(unit.host, ["cat", str(folder)], code, output)
+    (data / JOURNAL).mkdir()
+    for file, name in zip(files, names, strict=False):
+        file.rename(data / JOURNAL / name)
+
+
+def _download(unit: Unit, script: str, arguments: Sequence[object], scratch: Path) -> tuple[list[Path], int, str]:
+    """Run a script as the replica's user.  Return the files that it prints, its exit code and its other output."""
+    words = [*AS_USER, "sh", "-c", script, "sh", *map(str, arguments)]
+    messages: list[str] = []
+    with ssh.started(unit.host, words, timeout_s=_TIMEOUT_S) as (process, output):
+        files = list(_receive(output, scratch, messages))
+        return files, process.wait(), "\n".join(messages)
 
 
 def _receive(output: IO[bytes], scratch: Path, messages: list[str]) -> Iterator[Path]:

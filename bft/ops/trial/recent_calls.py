@@ -1,6 +1,7 @@
 """Collects a bounded sample of the calls that a cluster has recently executed."""
 
 from collections import deque
+from collections.abc import Iterator
 from contextlib import aclosing, suppress
 from itertools import chain, zip_longest
 from pathlib import Path
@@ -19,7 +20,8 @@ from bft.protocol.messages import RequestKind, Seq
 from bft.protocol.rules.refusals import RefusalKind
 from bft.replica.storage.journal import JournalDirectory
 
-_BATCHES: Final = 512  # before the checkpoint; upgrades and fresh backups leave whole segments without a call
+_WINDOW_BATCHES: Final = 512
+_WINDOWS_MAX: Final = 16
 _CALLS_MAX: Final = 2000
 _CALLS_OF_A_KIND_MAX: Final = 200
 _BYTES_MAX: Final = 16 << 20
@@ -88,20 +90,29 @@ class RecentCalls:
                 room_bytes -= len(call.operation)
         return sorted(chosen)
 
-    def read_local(self, data: Path, epochs: Epochs, checkpoint: Seq) -> None:
-        """Add the batches up to a checkpoint from a replica's journal.  Raises BftError or OSError."""
+    def windows(self, checkpoint: Seq) -> Iterator[range]:
+        """Yield the batches to add, going back from a checkpoint until there is a call.
+
+        Upgrades, restarts and fresh backups each pad the journal with hundreds of empty batches.
+        """
+        for last in range(checkpoint, 0, -_WINDOW_BATCHES)[:_WINDOWS_MAX]:
+            if not self._kinds:
+                yield range(max(last - _WINDOW_BATCHES, 0) + 1, last + 1)
+
+    def read_local(self, data: Path, epochs: Epochs, wanted: range) -> None:
+        """Add batches from the journal in a data directory.  Raises BftError or OSError."""
         segments = Segments(JournalDirectory(data), epochs.current.parameters.checkpoint_interval)
-        for seq in _wanted(checkpoint):
+        for seq in wanted:
             with suppress(NotKept):
                 self.add(verify_batch(*segments.record(seq), epochs))
 
-    async def fetch(self, identity: ClientIdentity, epochs: Epochs, checkpoint: Seq) -> None:
-        """Add the batches up to a checkpoint from the running replicas.  Raises BftError."""
-        since = _wanted(checkpoint).start
+    async def fetch(self, identity: ClientIdentity, epochs: Epochs, wanted: range) -> None:
+        """Add batches from the running replicas.  Raises BftError."""
+        since = wanted.start
         async with aclosing(JournalReader(epochs, PresentReplicas(lambda: identity))) as reader:
-            while since <= checkpoint:
+            while since in wanted:
                 try:
-                    await self._follow(reader, since, checkpoint)
+                    await self._follow(reader, since, wanted[-1])
                 except JournalGap as gap:
                     since = gap.resume
                 else:
@@ -113,7 +124,3 @@ class RecentCalls:
                 self.add(batch)
                 if batch.entry.seq >= last:
                     return
-
-
-def _wanted(checkpoint: Seq) -> range:
-    return range(max(checkpoint - _BATCHES, 0) + 1, checkpoint + 1)

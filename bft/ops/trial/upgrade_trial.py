@@ -1,13 +1,12 @@
 """Tries the installed release on a copy of the state, before an upgrade is final.
 
-The copy is a verified backup, if possible of a local replica's files, so no other member is trusted.  Clients keep
-writing meanwhile, so a row can still fail after a trial that passed.
+The copy is a verified backup, if possible of the files of the member's own replica, which requires no right in the
+policy.  Clients keep writing meanwhile, so a row can still fail after a trial that passed.
 """
 
 import asyncio
 import tempfile
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,9 +20,11 @@ from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory, local_epochs
 from bft.ops.free_space import require_space, state_bytes
 from bft.ops.journal.release_choice import Code
+from bft.ops.machines.hosts import units_of
 from bft.ops.progress import Report
 from bft.ops.releases import installed_release, release_folders
-from bft.ops.restore.backup import back_up_replica, open_backups, take_backup
+from bft.ops.restore.backup import back_up_own, open_backups, own_replicas, take_backup
+from bft.ops.restore.from_hosts import download_journal
 from bft.ops.status.observation import observe
 from bft.ops.trial.comparison import Comparison
 from bft.ops.trial.recent_calls import RecentCalls
@@ -63,11 +64,25 @@ def _try_on_copy(cluster: ClusterDirectory, wanted: Versions, report: Report) ->
     if successor is None:
         raise EnvironmentFailure(f"{cluster.config.service} is not installed")
     place = Path(tempfile.gettempdir())
-    require_space(place, _SPACE_FACTOR * state_bytes(observe(cluster)), "TMPDIR selects another directory")
+    observations = observe(cluster)
+    require_space(place, _SPACE_FACTOR * state_bytes(observations), "TMPDIR selects another directory")
+    own = own_replicas(cluster)
+    usable = [o for o in observations if o.id in own and (o.reachable or o.id in cluster.local)]
+    replica = max(usable, key=lambda o: (o.reachable, o.status.last_executed)).id if usable else None
     with scratch_directory(place) as scratch:
         backup = scratch / "backup"
-        copy = _copy_local_replica if cluster.local else _copy_over_network
-        recent = copy(cluster, backup, report)
+        if replica is None:
+            report("trying the release on a fresh backup")
+            saved = take_backup(cluster.directory, backup, identity=cluster.administrator or "admin", fresh=True)
+        else:
+            report(f"trying the release on a copy of the state of replica {replica}")
+            saved = back_up_own(cluster, replica, backup, report)
+        recent = RecentCalls()
+        try:
+            for batches in recent.windows(saved.seq):
+                _read_journal(cluster, replica, batches, recent)
+        except (BftError, OSError) as error:
+            report(f"warning: could not read all recent calls from the journal: {str(error) or 'it took too long'}")
         run(Job(cluster.directory, backup, release_folders(cluster), recent, successor, wanted), report)
 
 
@@ -88,36 +103,16 @@ def run(job: Job, report: Report) -> None:
         raise ServiceError(f"{error.reason} while the trial was working on the copy of the state; try again") from error
 
 
-def _copy_local_replica(cluster: ClusterDirectory, out: Path, report: Report) -> RecentCalls:
-    data = {replica: load_replica(cluster.replica(replica)).data for replica in cluster.local}
-    present = [replica for replica, path in data.items() if path.is_dir()]
-    if not present:
-        raise EnvironmentFailure(f"{cluster.directory} has no replica's data")
-    replica = max(present, key=lambda each: _last_write_ns(data[each]))
-    report(f"trying the release on a copy of the state of replica {replica}")
-    saved = back_up_replica(cluster.replica(replica), out)
-    recent = RecentCalls()
-    recent.read_local(data[replica], local_epochs(cluster.directory), saved.seq)
-    return recent
-
-
-def _last_write_ns(data: Path) -> int:
-    """A replica that has been down for a while has an old state."""
-    latest_ns = 0
-    for file in (data, *data.iterdir()):
-        with suppress(FileNotFoundError):  # the replica is running
-            latest_ns = max(latest_ns, file.stat().st_mtime_ns)
-    return latest_ns
-
-
-def _copy_over_network(cluster: ClusterDirectory, out: Path, report: Report) -> RecentCalls:
-    report("trying the release on a fresh backup")
-    name = cluster.administrator or "admin"
-    saved = take_backup(cluster.directory, out, identity=name, fresh=True)
-    identity = load_identity(identity_directory(cluster.directory, name))
-    recent = RecentCalls()
-    try:
-        asyncio.run(asyncio.wait_for(recent.fetch(identity, local_epochs(cluster.directory), saved.seq), _JOURNAL_S))
-    except (BftError, TimeoutError) as error:
-        report(f"warning: could not read all recent calls from the journal: {str(error) or 'it took too long'}")
-    return recent
+def _read_journal(cluster: ClusterDirectory, replica: int | None, batches: range, recent: RecentCalls) -> None:
+    """Add batches from the files of an own replica, or otherwise over the network if the policy allows it."""
+    epochs = local_epochs(cluster.directory)
+    if replica is None:
+        identity = load_identity(identity_directory(cluster.directory, cluster.administrator or "admin"))
+        asyncio.run(asyncio.wait_for(recent.fetch(identity, epochs, batches), _JOURNAL_S))
+    elif replica in cluster.local:
+        recent.read_local(load_replica(cluster.replica(replica)).data, epochs, batches)
+    else:
+        unit = units_of(cluster.directory, cluster.config)[replica]
+        with scratch_directory(Path(tempfile.gettempdir())) as data:
+            download_journal(unit, batches, epochs.current.parameters.checkpoint_interval, data)
+            recent.read_local(data, epochs, batches)

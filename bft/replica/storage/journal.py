@@ -56,7 +56,7 @@ class JournalDirectory:
             return os.pread(file.fileno(), length, offset)
 
     def _path(self, first: Seq, suffix: str = "") -> Path:
-        return self.path / (_name_of(first) + suffix)
+        return self.path / (segment_name(first) + suffix)
 
 
 def give_way(data: Path, has_room: Callable[[], bool]) -> None:
@@ -67,7 +67,7 @@ def give_way(data: Path, has_room: Callable[[], bool]) -> None:
         for first in JournalDirectory(data).firsts:
             if has_room() or _own_disk(data) is not None:
                 return
-            (data / JOURNAL / _name_of(first)).unlink()
+            (data / JOURNAL / segment_name(first)).unlink()
 
 
 def _own_disk(data: Path) -> os.statvfs_result | None:
@@ -89,7 +89,8 @@ def _free_bytes(disk: os.statvfs_result) -> int:
     return disk.f_bavail * disk.f_frsize
 
 
-def _name_of(first: Seq) -> str:
+def segment_name(first: Seq) -> str:
+    """Return the name of the file of the segment that begins with batch `first`."""
     return f"{first:0{_DIGITS}}"
 
 

@@ -1,4 +1,4 @@
-"""The trial stops a successor that fails where the release in force works, and no other."""
+"""The trial stops a successor that fails where the release in force works, or is not deterministic."""
 
 from contextlib import suppress
 
@@ -11,10 +11,35 @@ from bft.execution.journal.entries import JournalEntry
 from bft.ops.progress import ignore
 from bft.ops.trial.recent_calls import RecentCalls
 from bft.ops.trial.upgrade_trial import Job, run
-from tests.unit.ops.journaled import typed
+from tests.unit.ops.journaled import INTERVAL, typed
 from tests.unit.ops.till import KEY_VALUE_TILL, LOWERS_PRECISION, Till, till
 
 PASSED = "the trial found no new failure"
+NO_CALLS = "warning: the trial found no recent call to repeat"
+# Two hash seeds give the same order of so many strings only with a negligible probability.
+IN_SET_ORDER = "','.join({str(number) for number in range(100)})"
+UNSTABLE = """
+from bft.service import *
+class Till(Service):
+    version = {version}
+    totals = Table[str, int]()
+    texts = Table[str, str]()
+    news = Topic[str]()
+    {member}
+
+    @operation
+    def add(self, ctx: Context, key: str) -> str:
+        return {add} or ""
+
+    @timer
+    def later(self, ctx: Context) -> None:
+        self.texts.put(ctx, "later", {text})
+"""
+
+
+def unstable(add: str = "None", *, version: int = 1, member: str = "") -> Release:
+    source = UNSTABLE.format(add=add, version=version, member=member, text=IN_SET_ORDER)
+    return Release.of_files("till", {b"": source.encode()})
 
 
 def journal_of(cluster: Till) -> RecentCalls:
@@ -40,7 +65,7 @@ def tried(cluster: Till, successor: Release, recent: RecentCalls | None = None) 
 @pytest.mark.parametrize(
     ("change", "finding"),
     [
-        ({"step": "100"}, PASSED),
+        ({"step": "100"}, NO_CALLS),
         ({"unreadable": "row"}, "notes/n fails with AssertionError"),
         ({"unreadable": "timer"}, "$timers/north"),
         ({"indexed": "-total"}, "totals/a fails with TypeError: the function of the index by_total has changed"),
@@ -83,6 +108,62 @@ def test_the_import_of_one_release_does_not_affect_the_trial_of_another(tmp_path
 def test_a_successor_with_another_layout_fails_the_trial(tmp_path):
     with pytest.raises(ServiceError, match="extend `KeyValue`, or none does"):
         run(job_for(Till(tmp_path, till()), KEY_VALUE_TILL), ignore)
+
+
+@pytest.mark.slow
+def test_a_result_that_depends_on_the_hash_seed_fails_the_trial(tmp_path):
+    cluster = Till(tmp_path, till())
+    cluster.add()
+    with pytest.raises(ServiceError, match="would split the cluster: add by north/ada in batch 10 returns"):
+        run(job_for(cluster, unstable(IN_SET_ORDER)), ignore)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("add", "step"),
+    [
+        (f"self.texts.put(ctx, key, {IN_SET_ORDER})", "add by north/ada in batch 10"),
+        (f"self.news.emit(ctx, key, {IN_SET_ORDER})", "add by north/ada in batch 10"),
+        ("self.later.schedule(ctx, ctx.time_ns + 1)", "a timer that is due before add by north/ada in batch 11"),
+    ],
+    ids=["write", "event", "timer"],
+)
+def test_an_effect_that_depends_on_the_hash_seed_fails_the_trial(tmp_path, add, step):
+    cluster = Till(tmp_path, till())
+    cluster.add()
+    cluster.add()
+    with pytest.raises(ServiceError, match=f"would split the cluster: {step} returns"):
+        run(job_for(cluster, unstable(add)), ignore)
+
+
+@pytest.mark.slow
+def test_a_migration_that_depends_on_the_hash_seed_fails_the_trial(tmp_path):
+    cluster = Till(tmp_path, unstable("self.texts.put(ctx, key, key)"))
+    cluster.add()
+    cluster.until_checkpoint()
+    successor = unstable(version=2, member=f"joined = texts.migration(lambda *_: {IN_SET_ORDER}, since=2)")
+    job = job_for(cluster, successor)._replace(versions=cluster.config.versions._replace(service=2))
+    with pytest.raises(ServiceError, match="would split the cluster: the migration to version 2 returns"):
+        run(job, ignore)
+
+
+def test_a_trial_without_any_call_warns_instead_of_reporting_success(tmp_path):
+    assert tried(Till(tmp_path, till()), till("2")).startswith(NO_CALLS)
+
+
+def test_the_search_for_calls_goes_back_through_empty_batches_and_no_further(tmp_path, monkeypatch):
+    monkeypatch.setattr("bft.ops.trial.recent_calls._WINDOW_BATCHES", INTERVAL)
+    cluster = Till(tmp_path, till())
+    for key in ("older", "latest"):
+        cluster.add(key)
+        cluster.until_checkpoint()
+    cluster.execute()
+    cluster.until_checkpoint()
+    recent = RecentCalls()
+    for batches in recent.windows(cluster.seq):
+        for _, entry, record in cluster.written[batches.start - 1 : batches.stop - 1]:
+            recent.add(verify_batch(JournalEntry.decode(entry), record, cluster.epochs))
+    assert [call.operation for call in recent.sample()] == [typed("add", key="latest")]
 
 
 def test_a_flood_does_not_displace_another_clients_call(tmp_path, monkeypatch):

@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -87,3 +88,8 @@ def test_any_thread_can_start_a_child():
 def test_a_worker_of_a_pool_can_start_a_child():
     with multiprocessing.get_context("fork").Pool(1) as pool:
         assert pool.apply(in_child, (os.getppid,)) == pool.apply(os.getpid)
+
+
+def test_a_fresh_child_has_its_own_hash_seed_even_if_the_environment_fixes_one(monkeypatch):
+    monkeypatch.setenv("PYTHONHASHSEED", "0")
+    assert in_child(partial(os.getenv, "PYTHONHASHSEED"), is_fresh=True) == "random"

@@ -21,6 +21,7 @@ from bft.cli.main import bft
 from bft.common.config import cluster, replica, settings
 from bft.kv import KeyValue
 from bft.protocol.rules.limits import TIMEOUTS
+from deploy.hosts.__main__ import install
 from tests.unit.replica.exported_metrics import all_names
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -311,7 +312,8 @@ def refused_settings(page: Path) -> set[str]:
 def unknown_options(page: Path) -> set[str]:
     """The options that the prose names without their command, and that no command has."""
     spans = [token.content for token in tokens(page) if token.type == "code_inline" and token.content.startswith("--")]
-    known = {name for command in commands() for each in command.params for name in (*each.opts, *each.secondary_opts)}
+    parameters = [each for command in (*commands(), install) for each in command.params]
+    known = {name for each in parameters for name in (*each.opts, *each.secondary_opts)}
     for tool in (ROOT / "bench").glob("*.py"):
         known.update(re.findall(r'"(--[\w-]+)"', tool.read_text()))
     return set(re.findall(r"--[a-z][\w-]*", " ".join(spans))) - known - OTHER_OPTIONS - {"--help"}

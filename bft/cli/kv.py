@@ -525,8 +525,7 @@ def lease_status(number: int, *, as_json: bool, target: Target, receipt: Path | 
     """Print the minimum remaining time of LEASE and the first 1000 keys attached to it."""
     from bft import kv
 
-    # The query is ordered because only a batch advances the agreed clock.  On an idle cluster, a fast read would
-    # overstate the remaining time.
+    # The query is ordered because a fast read could overstate the remaining time by 2 s.
     async def ask(client: "KeyValueClient") -> "Read":
         return await client.query(kv.encode_lease_status(number), ordered=True)
 

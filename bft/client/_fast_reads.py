@@ -7,7 +7,7 @@ import asyncio
 import math
 import secrets
 from collections.abc import Callable, Iterable
-from itertools import count
+from itertools import count, takewhile
 from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
@@ -21,7 +21,7 @@ from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, send
 from bft.common.codec import Query, QueryAnswer, encode_frame
 from bft.common.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
 from bft.protocol.contract.canonical import DESCRIBE
-from bft.protocol.contract.results import abridge
+from bft.protocol.contract.results import DECLINED, abridge
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.quorum import Quorums
 
@@ -146,7 +146,7 @@ class FastReader:
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
         """Process an answer received on `replica`'s connection. A late one is only compared with the others."""
-        abridged = list(map(abridge, answer.results))
+        abridged = list(map(abridge, takewhile(DECLINED.__ne__, answer.results)))  # declining contradicts nobody
         for contradicted in self._cross_check.add(answer.nonce, replica, answer.seq, abridged):
             self._on_contradicted(contradicted)
         attempt = self._attempts.get(answer.nonce)
@@ -169,7 +169,9 @@ class FastReader:
             self._waiting.on_answer(reads, now, latency=needed, latency_before=flight.latency_before)
             for place, result in decided:
                 agreed = flight.reads[place].waiter
-                if not agreed.done():
+                if result == DECLINED:
+                    self._give_up([flight.reads[place]])
+                elif not agreed.done():
                     agreed.set_result(Agreed(result, floor))
                     self.accepted += 1
         self._advance(flight)

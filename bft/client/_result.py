@@ -21,5 +21,5 @@ class Read(NamedTuple):
 
     value: bytes  #: The value returned by the service.
     seq: int  #: The sequence number of the state that was read. A fast read may have seen a later state.
-    #: Whether the read was ordered, either on request or because the replicas did not agree on a fast read.
+    #: Whether the read was ordered, either on request or because the fast read had no result.
     was_ordered: bool = False

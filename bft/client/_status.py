@@ -29,5 +29,5 @@ class ClientStatus:
     in_flight: int  #: The number of requests that have been sent but not yet answered.
     round_trip_s: float | None  #: The smoothed round-trip time in seconds.
     fast_reads: int  #: The number of reads that were served without being ordered.
-    fast_read_fallbacks: int  #: The number of reads that were ordered because the replicas did not agree in time.
+    fast_read_fallbacks: int  #: The number of reads that were ordered because the fast read had no result.
     replicas: tuple[ReplicaStatus, ...]

@@ -95,10 +95,10 @@ class Workspace:
         is_full = self.space_at_refusal is not None and self._space() <= self.space_at_refusal
         return replace(previous, offset=self.position.offset + 1, is_full=is_full)
 
-    def read_context(self, client: bytes, client_name: str) -> ReadContext:
+    def read_context(self, client: bytes, client_name: str, kind: type[ReadContext] = ReadContext) -> ReadContext:
         """Return the context of a query after the last operation."""
         position = self.position
-        return ReadContext(
+        return kind(
             store=self.read_view,
             time_ns=position.time_ns,
             now_ns=position.now_ns,

@@ -13,6 +13,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NUMBER, TENANTS, TURNS, within
+from bft.protocol.contract.state_machine import ReadContext
 from bft.protocol.contract.stores import ReadStore, ReadWriteStore, prefix_end
 from bft.protocol.rules.limits import CLOCK_ERROR_NS, TIME_NS_MAX, TTL_NS_MAX
 from bft.protocol.rules.refusals import RefusalKind
@@ -49,11 +50,11 @@ def leases_by_tenant(store: ReadStore) -> Iterator[tuple[str, int]]:
 class Expiry:
     """The leases and expiry queues as seen by one operation or query.  An operation must call `close` at the end."""
 
-    __slots__ = ("_changed", "_now_ns", "_store", "added")
+    __slots__ = ("_changed", "_ctx", "_store", "added")
 
-    def __init__(self, store: ReadWriteStore, now_ns: int) -> None:
+    def __init__(self, store: ReadWriteStore, ctx: ReadContext) -> None:
         self._store = store
-        self._now_ns = now_ns
+        self._ctx = ctx  # its time is read only where it matters, because a query that reads it may be ordered
         self._changed: dict[bytes, int] = {}  # the tenants whose queues changed, with their net number of new leases
         self.added = 0  # the net number of new leases, and of new keys with a ttl or a lease
 
@@ -61,7 +62,7 @@ class Expiry:
         """Return the expiry time of a ttl that begins now.  Raises ApplicationError if the ttl is out of bounds."""
         if not 1 <= ttl_ns <= TTL_NS_MAX:
             raise RefusalKind.TTL_RANGE.error(ns_max=TTL_NS_MAX)
-        return min(self._now_ns + ttl_ns + CLOCK_ERROR_NS, TIME_NS_MAX)
+        return min(self._ctx.time_ns + ttl_ns + CLOCK_ERROR_NS, TIME_NS_MAX)
 
     # --- leases -------------------------------------------------------------------------------------------------------
 
@@ -76,19 +77,19 @@ class Expiry:
     def live(self, lease: int) -> StoredLease:
         """Return a lease.  Raises ApplicationError if it does not exist or has expired."""
         found = self.find(lease)
-        if found is None or found.expires_ns <= self._now_ns:
+        if found is None or found.expires_ns <= self._ctx.time_ns:
             raise RefusalKind.LEASE_MISSING.error(lease=lease)
         return found
 
     def remaining_ns(self, lease: StoredLease) -> int:
         """Return the minimum time that a lease has left, in nanoseconds."""
-        return max(lease.expires_ns - self._now_ns - CLOCK_ERROR_NS, 0)
+        return max(lease.expires_ns - self._ctx.time_ns - CLOCK_ERROR_NS, 0)
 
     def leases(self, first: int) -> Iterator[tuple[int, int]]:
         """Yield the ID and expiry time of each unexpired lease, starting at `first`.  Positive IDs come first."""
         for place, record in self._store.range(*within(LEASES, _LEASE.pack(first))):
             expires_ns = _PAIR.unpack_from(record)[0]
-            if expires_ns > self._now_ns:
+            if expires_ns > self._ctx.time_ns:
                 yield _LEASE.unpack_from(place, len(LEASES))[0], expires_ns
 
     def free_number(self, operation: int) -> int:
@@ -98,7 +99,7 @@ class Expiry:
         client take thousands of IDs from there on.  The search therefore bisects a range that contains more IDs than
         there are leases, always keeping a half that is not full.
         """
-        first = 1 + (int.from_bytes(sha256(_PAIR.pack(operation, self._now_ns)).digest()[:8]) >> 2)
+        first = 1 + (int.from_bytes(sha256(_PAIR.pack(operation, self._ctx.time_ns)).digest()[:8]) >> 2)
         size = 1 if self.find(first) is None else 1 << self.count.bit_length()
         while size := size // 2:
             if self._store.count(*within(LEASES, _LEASE.pack(first), _LEASE.pack(first + size)))[0] == size:
@@ -174,13 +175,13 @@ class Expiry:
 
     def due_tenants(self, limit: int) -> list[bytes]:
         """Return the tenants whose turn is due, starting with the one that has waited longest."""
-        turns = self._store.range(*within(TURNS, b"", NUMBER.pack(self._now_ns + 1)), limit=limit)
+        turns = self._store.range(*within(TURNS, b"", NUMBER.pack(self._ctx.time_ns + 1)), limit=limit)
         return [place[len(TURNS) + NUMBER.size :] for place, _ in turns]
 
     def due_items(self, tenant: bytes) -> Iterator[bytes | int]:
         """Yield a tenant's expired keys and leases, earliest first."""
         queue = EXPIRY_QUEUE + tenant + b"\0"
-        for place, _ in self._store.range(queue, queue + NUMBER.pack(self._now_ns + 1)):
+        for place, _ in self._store.range(queue, queue + NUMBER.pack(self._ctx.time_ns + 1)):
             item = place[len(queue) + NUMBER.size :]
             yield item[1:] if item.startswith(_A_KEY) else _LEASE.unpack_from(item, 1)[0]
 
@@ -209,7 +210,7 @@ class Expiry:
             store.delete(TURNS + NUMBER.pack(turn_ns) + tenant)
             store.delete(TENANTS + tenant)
             return
-        waiting_since_ns = self._now_ns if has_had_turn else min(turn_ns, self._now_ns)
+        waiting_since_ns = self._ctx.time_ns if has_had_turn else min(turn_ns, self._ctx.time_ns)
         next_ns = max(NUMBER.unpack_from(first[0], len(queue))[0], waiting_since_ns)
         if next_ns != turn_ns:
             store.delete(TURNS + NUMBER.pack(turn_ns) + tenant)

@@ -112,7 +112,7 @@ class KeyTable:
             head.revision = ctx.lost_offsets.stop - 1
             head.floor = last_position(head.revision)
             head.due_ns = 0
-        self.expiry = Expiry(store, ctx.time_ns)
+        self.expiry = Expiry(store, ctx)
         self._history: History | None = None
         self._events: list[Change] = []  # the events that have not been deferred yet
         self._writer = ctx.client_name  # the client that those events are logged under

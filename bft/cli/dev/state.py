@@ -29,7 +29,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.execution.workspace import Workspace
 from bft.ops.progress import Report
 from bft.protocol.contract.canonical import call_in
-from bft.protocol.contract.results import is_ok
+from bft.protocol.contract.results import DECLINED, is_ok
 from bft.protocol.contract.state_machine import Context, ReadContext, StateMachine
 from bft.protocol.contract.users import for_user
 from bft.protocol.rules.versions import NEWEST
@@ -74,7 +74,7 @@ class DevState(ReplicatedState):
         self._cluster: Final = cluster
         self._history: Final = History(directory / HISTORY_FILE)
         self._report: Final = report
-        self._skipped_ns = skipped_ns(directory)
+        self.reads.skipped_ns = skipped_ns(directory)
         self._renames: Final[set[str]] = set()
         self._highest_offset = 0  # during a rebuild: subscribers accept no event that lies beyond the position
 
@@ -84,19 +84,19 @@ class DevState(ReplicatedState):
         if isinstance(context, Context) and is_ok(result):
             step = replace(self._here(), operation=operation, client=context.client, client_name=context.client_name)
             self._history.add(replace(step, offset=context.offset - 1))
-        if not operation.startswith(b'["$'):  # bft's own queries
+        if result != DECLINED and not operation.startswith(b'["$'):  # bft's own queries
             self._report(call_line(context.client_name, operation, result))
 
     def due_ns_at(self, lead_ns: int) -> int | None:
         due_ns = super().due_ns_at(lead_ns)
-        return due_ns and max(0, due_ns - self._skipped_ns)
+        return due_ns and max(0, due_ns - self.reads.skipped_ns)
 
     def pass_time(self, *, seq: int, time_ns: int, now_ns: int | None = None) -> None:
         """Run both clocks ahead.  The batch's date is of no use for that, because it includes earlier skips."""
         offset = self.position.offset
-        self._skipped_ns = skipped_ns(self._directory)
-        now_ns = max(self.position.now_ns, time.time_ns() + self._skipped_ns)
-        super().pass_time(seq=seq, time_ns=time_ns + self._skipped_ns, now_ns=now_ns)
+        self.reads.skipped_ns = skipped_ns(self._directory)
+        now_ns = max(self.position.now_ns, time.time_ns() + self.reads.skipped_ns)
+        super().pass_time(seq=seq, time_ns=time_ns + self.reads.skipped_ns, now_ns=now_ns)
         if self.position.offset != offset and self.calls.observer is not None:
             self._history.add(replace(self._here(), offset=offset))
 
@@ -125,7 +125,7 @@ class DevState(ReplicatedState):
             outcomes = self._repeat_history(bugs)
         self.calls.observer = _NewCalls(self._workspace, twin, self._on_result)
         self.calls.on_bug = lambda bug: self._report(traceback_of(bug))
-        self._move_to(replace(present, now_ns=time.time_ns() + self._skipped_ns))
+        self._move_to(replace(present, now_ns=time.time_ns() + self.reads.skipped_ns))
         self.position.offset = max(present.offset, self._highest_offset)
         return self._report_outcomes(outcomes, bugs)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from bft.client.protocol.disagreement import cannot_agree
-from bft.protocol.contract.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
+from bft.protocol.contract.results import DECLINED, SHORT_RESULT_BYTES_MAX, abridge, is_digest
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.quorum import Quorums
 
@@ -61,7 +61,7 @@ class ReadCollector:
         """Return a batch after which the replicas' answers to this read can no longer agree, if there is one."""
         by_seq: dict[Seq, dict[ReplicaId, bytes]] = {}
         for replica, seq, said in self._answers:
-            if place in said:
+            if said.get(place, DECLINED) != DECLINED:
                 by_seq.setdefault(seq, {})[replica] = said[place]
         for seq, answers in by_seq.items():
             if cannot_agree(answers, self._quorums, may_answer):

@@ -17,6 +17,7 @@ from bft.protocol.rules.limits import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
 from bft.protocol.rules.messages import fields_of, text_of
 
 SHORT_RESULT_BYTES_MAX: Final = 1024  # replacing a result of this size with a digest would save almost nothing
+DECLINED: Final = b""  # instead of the result of a fast read: the client has to order the read
 _OK: Final = b"\x00"
 _ERROR: Final = b"\x01"
 _DIGEST: Final = b"\x02"

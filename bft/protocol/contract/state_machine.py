@@ -229,8 +229,8 @@ class StateMachine(ABC):
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         """Answer a read-only request and return the result.
 
-        A read is ordered if the client requests a receipt, or if the replicas do not agree in time.  It then runs
-        between the operations of a batch, before `end_batch`, and exceptions are reported to the client as for `apply`.
+        A read is ordered if the client requests a receipt, if the replicas do not agree in time, or if it reads the
+        time when the date is more than 2 s old.  Exceptions are reported to the client as for `apply`.
         """
         raise RefusalKind.NO_QUERIES.error()
 

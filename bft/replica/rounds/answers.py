@@ -32,6 +32,7 @@ from bft.common.codec import (
     Resume,
     Watch,
 )
+from bft.common.codec.versions import DECLINES_SINCE
 from bft.consensus.events import Event, Instant, ReleaseCheckpoint
 from bft.consensus.replica import Replica
 from bft.execution.journal.archived import Archived
@@ -80,8 +81,8 @@ class Answers:
         self._receipts = Receipts(core, state, journal, Limits.of(parameters))
         self._process = process
         self._post = post
-        # The waiting queries, each with the batch that it waits for.
-        self.waiting: Final[dict[AccountedConnection, deque[tuple[Seq, Query]]]] = {}
+        # The waiting queries, each with the batch that it waits for and the wall clock at its arrival.
+        self.waiting: Final[dict[AccountedConnection, deque[tuple[Seq, Query, int]]]] = {}
         self.watches: Final = Watches(core, state, accounts=accounts, outgoing=outgoing)
         self._announced: Seq | None = None  # the last executed batch at the last `announce`; None if unreadable
         self.queries = 0  # the number of questions so far
@@ -95,7 +96,7 @@ class Answers:
     def _answer(self, connection: AccountedConnection, question: Question, now: Instant) -> None:
         match question:
             case Query() if self._core.readable:  # otherwise the client asks other replicas
-                self._on_query(connection, question)
+                self._on_query(connection, question, now.wall_ns)
             case Watch():
                 self.watches.on_watch(connection, question, now.monotonic_ns)
             case Prove(nonce, key):
@@ -157,16 +158,16 @@ class Answers:
         status = self._process.status(needs_root=needs_root)
         self._outgoing.answer_at_once(connection, Inspection(nonce, json.dumps(status).encode()))
 
-    def _on_query(self, connection: AccountedConnection, query: Query) -> None:
+    def _on_query(self, connection: AccountedConnection, query: Query, wall_ns: int) -> None:
         """Answer once all previously prepared batches are executed, so that no quorum of answers misses a write."""
         until = self._core.last_prepared
         if until <= self._core.last_executed:
-            self._answer_query(connection, query)
+            self._answer_query(connection, query, wall_ns)
             return
         size = _size(query.operations)
         if self._accounts.has_room(connection.account, WAITING, size):
             self._accounts.add(connection, WAITING, size)
-            self.waiting.setdefault(connection, deque()).append((until, query))
+            self.waiting.setdefault(connection, deque()).append((until, query, wall_ns))
 
     # --- waiting questions
 
@@ -191,10 +192,10 @@ class Answers:
         waiting = self.waiting.get(connection)
         if not waiting or waiting[0][0] > self._core.last_executed:
             return False
-        _, query = waiting.popleft()
+        _, query, wall_ns = waiting.popleft()
         self._accounts.add(connection, WAITING, -_size(query.operations))
         if self._core.readable:
-            self._answer_query(connection, query)
+            self._answer_query(connection, query, wall_ns)
         return True
 
     def answer_watch(self, connection: AccountedConnection) -> bool:
@@ -203,11 +204,15 @@ class Answers:
 
     # --- reading the state
 
-    def _answer_query(self, connection: AccountedConnection, query: Query) -> None:
+    def _answer_query(self, connection: AccountedConnection, query: Query, wall_ns: int) -> None:
         """Run a query.  The answer is sent only after the WAL records behind the state that it shows are on disk."""
         remote = connection.remote
-        results = self._state.reads.query_all(
-            query.operations, client=remote.key, client_name=remote.subject.name, budget=self._result_bytes_max
+        results, _ = self._state.reads.query_within(
+            query.operations,
+            client=remote.key,
+            client_name=remote.subject.name,
+            budget=self._result_bytes_max,
+            wall_ns=wall_ns if connection.transport.wire_version >= DECLINES_SINCE else 0,
         )
         sent = tuple(results if query.in_full else map(abridge, results))
         self._outgoing.answer(connection, QueryAnswer(query.nonce, self._core.last_executed, sent))

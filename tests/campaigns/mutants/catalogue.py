@@ -1466,8 +1466,8 @@ MUTANTS = (
     Mutant(
         "expiry: a name with a backlog keeps its turn",
         _EXPIRY,
-        "self._now_ns if has_had_turn else min(turn_ns, self._now_ns)",
-        "min(turn_ns, self._now_ns)",
+        "self._ctx.time_ns if has_had_turn else min(turn_ns, self._ctx.time_ns)",
+        "min(turn_ns, self._ctx.time_ns)",
     ),
     Mutant(
         "expiry: an operation adds keys with a ttl and removes none",

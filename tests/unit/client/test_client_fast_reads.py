@@ -14,7 +14,7 @@ from bft.client.protocol.read_collector import ATTEMPTS_MAX
 from bft.common.codec import Limits, MessageType, Query, QueryAnswer, decode_body
 from bft.common.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
 from bft.protocol.contract.canonical import DESCRIBE
-from bft.protocol.contract.results import abridge
+from bft.protocol.contract.results import DECLINED, abridge
 from bft.protocol.parameters import Parameters
 from bft.protocol.quorum import Quorums
 from tests.integration.fake_replicas import until
@@ -32,6 +32,11 @@ def echoing(seq: int = 5, *, suffix: bytes = b"", results_max: int = QUERY_OPERA
         return QueryAnswer(query.nonce, seq, tuple(results if query.in_full else map(abridge, results)))
 
     return answer
+
+
+def declining(query: Query) -> QueryAnswer:
+    results = [DECLINED if operation == b"date" else operation for operation in query.operations]
+    return QueryAnswer(query.nonce, 5, tuple(results))
 
 
 def silent(_: Query) -> None:
@@ -246,6 +251,27 @@ async def test_a_read_that_detects_a_cluster_rollback_does_not_hang():
     assert replicas.rollbacks == [(33, 5)]
 
 
+async def test_a_read_that_two_replicas_decline_is_ordered_without_a_retry_or_a_pause():
+    replicas = Replicas(declining, declining, echoing(), silent)
+    assert await replicas.results(b"date", b"a") == [None, b"a"]
+    assert await replicas.results(b"b") == [b"b"]
+    assert (len(replicas.queries[0]), replicas.reader.accepted, replicas.reader.fallbacks) == (2, 2, 1)
+
+
+async def test_one_replica_cannot_have_a_read_ordered_by_declining_it():
+    assert await Replicas(declining).results(b"date") == [b"date"]
+
+
+async def test_one_replica_cannot_have_an_old_date_accepted():
+    assert await Replicas(echoing(), declining, declining, declining).results(b"date") == [None]
+
+
+async def test_a_declined_read_is_ordered_although_the_other_two_answers_differ():
+    replicas = Replicas(declining, echoing(), echoing(suffix=b"!"))
+    replicas.down = {3}
+    assert await replicas.results(b"date") == [None]
+
+
 async def test_four_different_answers_from_one_batch_fail_the_read_without_ordering_it():
     replicas = Replicas(*[echoing(suffix=bytes([replica])) for replica in range(4)])
     with pytest.raises(ReplicasDisagree, match="after batch 5"):
@@ -292,6 +318,7 @@ async def test_a_late_read_is_sent_once_the_hopeless_read_ahead_of_it_has_expire
         pytest.param(echoing(suffix=b"!"), b"a", {3}, id="false"),
         pytest.param(echoing(4, suffix=b"!"), b"a", set(), id="lagging"),
         pytest.param(echoing(results_max=1), b"a", set(), id="truncated"),
+        pytest.param(declining, b"date", set(), id="declined"),
         pytest.param(echoing(), LARGE, set(), id="a digest"),
         pytest.param(echoing(suffix=b"!"), DESCRIBE, set(), id="other docstrings"),
     ],

@@ -14,7 +14,7 @@ from tests.unit.common.codec.later_forms import ExamineTenant, add_later_forms
 from tests.unit.common.net.ends import NEW, RELEASE_0_3, End
 
 
-@pytest.mark.parametrize(("known", "agreed"), [(NEW, 13), (RELEASE_0_3, 12)])
+@pytest.mark.parametrize(("known", "agreed"), [(NEW, 14), (RELEASE_0_3, 12)])
 async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, monkeypatch, known, agreed):
     add_later_forms(monkeypatch)
     make_cluster(tmp_path)

@@ -96,7 +96,8 @@ def test_operations_on_short_keys_cost_more_when_neighbouring_keys_are_long(name
 def test_queries_among_long_keys_use_up_their_budget_sooner(short, long):
     gets = [kv.encode_get(group(number)) for number in range(200)]
     answered = [
-        len(each.state.reads.query_all(gets, client=b"", client_name="m", budget=90_000)) for each in (short, long)
+        len(each.state.reads.query_within(gets, client=b"", client_name="m", budget=90_000)[0])
+        for each in (short, long)
     ]
     assert answered[0] == 200
     assert answered[1] < 100

@@ -82,7 +82,8 @@ def test_a_full_bundle_of_ordinary_calls_is_executed_in_one_request(service, cal
 
 def test_a_full_bundle_of_ordinary_fast_reads_fits_in_one_reply():
     reads = [Bank.balance.encode("south")] * BUNDLE
-    assert len(ReplicatedState(Bank()).reads.query_all(reads, client=b"", client_name="ada", budget=BUDGET)) == BUNDLE
+    results, _ = ReplicatedState(Bank()).reads.query_within(reads, client=b"", client_name="ada", budget=BUDGET)
+    assert len(results) == BUNDLE
 
 
 @pytest.mark.parametrize("before", [0, BUDGET, 2 * BUDGET, 3 * BUDGET, 5 * BUDGET, 11 * BUDGET])
@@ -105,7 +106,7 @@ def test_a_heavy_fast_read_late_in_a_bundle_is_deferred():
     reads = ReplicatedState(Worker()).reads
     first, heavy = working(4 * BUDGET, HEAVIEST)
     answers = [
-        reads.query_all(each, client=b"", client_name="ada", budget=BUDGET) for each in ([first, heavy], [heavy])
+        reads.query_within(each, client=b"", client_name="ada", budget=BUDGET)[0] for each in ([first, heavy], [heavy])
     ]
     assert answers == [[encode_ok(b"")]] * 2
 

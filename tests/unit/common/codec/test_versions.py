@@ -35,12 +35,12 @@ def test_only_message_types_from_release_0_1_have_wire_version_10():
 
 
 def test_the_newest_version_is_preferred(later_forms):
-    assert alpn_protocols() == ["bft/13", "bft/12"]
+    assert alpn_protocols() == ["bft/14", "bft/13", "bft/12"]
 
 
 @pytest.mark.parametrize(
     ("selected", "version"),
-    [("bft/12", 12), ("bft/11", None), (None, None), ("bft/13", 13), ("bft/14", None), ("h2", None), ("", None)],
+    [("bft/12", 12), ("bft/11", None), (None, None), ("bft/14", 14), ("bft/15", None), ("h2", None), ("", None)],
 )
 def test_the_negotiated_alpn_name_determines_the_wire_version(selected, version):
     assert agreed_version(selected) == version

@@ -14,7 +14,7 @@ from bft_crypto import tls
 from tests.integration.harness import replica_config, replica_identity
 from tests.unit.common.codec.later_forms import SHORT_NEW_VIEW_BOUND
 
-NEW = ("bft/13", "bft/12")  # this release
+NEW = ("bft/14", "bft/13", "bft/12")  # this release
 RELEASE_0_4 = ("bft/13", "bft/12", "bft/11")
 RELEASE_0_3 = ("bft/12", "bft/11")
 RELEASE_0_2 = ("bft/11", "bft/10")

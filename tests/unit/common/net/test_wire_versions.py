@@ -21,7 +21,7 @@ from tests.integration.harness import identity_of, make_cluster, replica_config,
 from tests.unit.common.codec.later_forms import ShortNewView, add_later_forms
 from tests.unit.common.net.ends import NEW, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, End
 
-LATER = ("bft/14", "bft/13")
+LATER = ("bft/15", "bft/14")
 OLD_FORM = encode_frame(FetchBatches(7))
 
 
@@ -57,14 +57,14 @@ def short_new_view(end: End) -> Any:
 @pytest.mark.parametrize(
     ("offered", "known", "agreed"),
     [
-        (NEW, NEW, 13),
+        (NEW, NEW, 14),
         (NEW, RELEASE_0_3, 12),
         (RELEASE_0_3, NEW, 12),
         (NEW, RELEASE_0_4, 13),
         (RELEASE_0_4, NEW, 13),
-        (LATER, NEW, 13),
-        (NEW, LATER, 13),
-        (NEW[::-1], NEW, 13),
+        (LATER, NEW, 14),
+        (NEW, LATER, 14),
+        (NEW[::-1], NEW, 14),
         (("bft/12",), NEW, 12),
     ],
 )
@@ -82,8 +82,8 @@ async def test_status_shows_that_peers_and_admins_negotiated_the_newest_version(
         async with connected(node.config.cluster, 0, identity_of(directory, "admin")):
             await until(lambda: node.rounds.connections.of_clients)
             status = node.status()
-    assert [peer["wire_version"] for peer in status["peers"]] == [13, None, None]
-    assert status["client_wire_versions"] == {"13": 1}
+    assert [peer["wire_version"] for peer in status["peers"]] == [14, None, None]
+    assert status["client_wire_versions"] == {"14": 1}
 
 
 async def test_a_peer_with_an_older_version_affects_only_its_own_connection(directory):
@@ -96,7 +96,7 @@ async def test_a_peer_with_an_older_version_affects_only_its_own_connection(dire
         agreed = {each.remote.replica: each.wire_version for each in listener.connections}
         for dialler in diallers:
             dialler.close()
-    assert agreed == {0: 13, 3: 12, 2: 13}
+    assert agreed == {0: 14, 3: 12, 2: 14}
 
 
 # --- a man in the middle
@@ -104,7 +104,7 @@ async def test_a_peer_with_an_older_version_affects_only_its_own_connection(dire
 
 def _alpn_extension(hello: bytes) -> int:
     """Where the ALPN extension begins in a ClientHello: type, length, and length of the list precede the names."""
-    return hello.index(b"\x06bft/13") - 6
+    return hello.index(b"\x06bft/14") - 6
 
 
 def _without_offer(hello: bytes) -> bytes:
@@ -121,7 +121,7 @@ def _without_offer(hello: bytes) -> bytes:
 
 
 def _with_lower_offer(hello: bytes) -> bytes:
-    return hello.replace(b"bft/13", b"bft/09")
+    return hello.replace(b"bft/14", b"bft/09")
 
 
 @asynccontextmanager
@@ -148,7 +148,7 @@ async def man_in_the_middle(target: Address, edit: Callable[[bytes], bytes]) -> 
         await done.wait()
 
 
-@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/12")])
+@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/13")])
 async def test_the_handshake_fails_if_the_offered_versions_are_tampered_with(directory, edit, selected):
     dialler = End(directory, 0, NEW)
     listener = End(directory, 1, NEW)
@@ -167,7 +167,7 @@ async def test_a_proxy_that_changes_nothing_does_not_lower_the_version(directory
         await dialler.dial(address, 1)
         dialler.close()
     assert dialler.connection.was_open
-    assert dialler.connection.wire_version == 13
+    assert dialler.connection.wire_version == 14
 
 
 async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_handshakes(directory):
@@ -181,7 +181,7 @@ async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_ha
     peer = config.cluster.replicas[1].peer
     async with await asyncio.start_server(hang_up, peer.host, peer.port), running(config):
         await until(lambda: len(offers) >= 3)
-    assert all(b"\x06bft/13\x06bft/12" in offer for offer in offers[:3])
+    assert all(b"\x06bft/14\x06bft/13\x06bft/12" in offer for offer in offers[:3])
 
 
 # --- a newer message type
@@ -232,7 +232,7 @@ async def test_a_replica_rejects_and_logs_connections_without_a_common_version(t
             assert heard == version_notice(12)
             await until(lambda: any(each["event"] == "connection refused" for each in logs))
     (reason,) = [each["reason"] for each in logs if each["event"] == "connection refused"]
-    assert "requires version 13 or 12, but the other end runs a release without it" in reason
+    assert "requires version 14 or 13 or 12, but the other end runs a release without it" in reason
 
 
 @pytest.mark.parametrize("known", [RELEASE_0_1, RELEASE_0_2, ("bft/99",)])

@@ -38,6 +38,7 @@ from bft.protocol.parameters import SECOND, Parameters
 from bft.replica.rounds.accounts import Account
 from bft.replica.rounds.ports import Ports
 from bft.replica.rounds.rounds import Rounds
+from bft.service import StateMachine
 from bft.sim.machine.journal import MemoryJournal, journal_ports
 from bft.sim.scheduler import WALL_EPOCH_NS
 from bft.sim.signatures.symbolic import (
@@ -143,7 +144,7 @@ class Machine:
     unsaved_bytes = 0
     disk_use: DiskUse | None = None
 
-    def __init__(self, n: int = 4, me: int = 1, *, service: KeyValue | None = None, **parameters: Any) -> None:
+    def __init__(self, n: int = 4, me: int = 1, *, service: StateMachine | None = None, **parameters: Any) -> None:
         self.now_ns, self.cpu_ns = _BEGINS_NS, 0
         self.slowdown = 1  # the ratio of elapsed time to CPU time
         self.query_ns = self.step_ns = 0  # CPU time of a read, and of an event in the core

@@ -26,7 +26,7 @@ def test_the_wire_version_of_a_peer_comes_from_the_outbound_connection():
     machine.outbound[0].wire_version = 12
     machine.inbound[2].wire_version = 12
     connections.close(connections.outbound[3])
-    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [12, 13, None]
+    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [12, 14, None]
 
 
 def test_a_newer_message_format_is_dropped_only_for_old_peers():

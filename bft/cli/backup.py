@@ -365,7 +365,7 @@ def restore(
     from bft.common.config import short_id
     from bft.common.config.cards import SUFFIX, Card
     from bft.execution.journal.tree import edge_in
-    from bft.ops.directory import LIBRARIES
+    from bft.ops.directory import LIBRARIES, RESTORED_FROM
     from bft.ops.founding.new_cluster import Terms, next_step
     from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
     from bft.ops.kubernetes.namespaces import note_restore
@@ -424,6 +424,7 @@ def restore(
             made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
     old_directory = cluster if cluster.is_dir() else cluster.parent
     note_restore(directory, old_directory, old)
+    (directory / RESTORED_FROM).write_text(f"{old.cluster}\n")
     if (old_directory / LIBRARIES).exists() and not (directory / LIBRARIES).exists():
         shutil.copy(old_directory / LIBRARIES, directory)
     click.echo(f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with")

@@ -124,7 +124,7 @@ def join(directory: Path, source: Path) -> None:
 
     config = new_cluster.join(directory, source)
     show_members(config)
-    click.echo(f"compare the fingerprint with several members; then {new_cluster.next_step(directory, '')}")
+    click.echo(f"compare the fingerprint with several members; then {new_cluster.next_step(directory)}")
     if (directory / CA_DIRECTORY / REVOCATIONS_FILE).exists():
         click.echo(
             "warning: this cluster will accept the certificates that your CA has revoked, from your admission until "

@@ -10,7 +10,7 @@ The directory contains::
     DIR/hosts.toml                exists if the replicas run under systemd on other machines
     DIR/kubernetes.toml           exists if the replicas run in pods, or the cluster was restored
     DIR/requirements.txt          the libraries of the member's own service, for its hosts
-    DIR/restored.zip              the release with which a restored cluster begins
+    DIR/restored*                 of a restored cluster: the id of the old one, and the first release
     DIR/ca/                       the member's CA and its key; stays on this machine
     DIR/clients/NAME/             client.crt and client.key of one client
     DIR/replica-N/                everything that one replica needs, and nothing more
@@ -37,6 +37,7 @@ ADMINISTRATOR_KEY: Final = "administrator.key"
 NEXT_ADMINISTRATOR_KEY: Final = "administrator-next.key"  # until the members have approved the key
 LIBRARIES: Final = "requirements.txt"
 RESTORED_RELEASE: Final = "restored.zip"
+RESTORED_FROM: Final = "restored-from"
 CLIENTS: Final = "clients"
 REPLICA_CERTIFICATE: Final = "replica.crt"
 

@@ -24,7 +24,7 @@ from deploy.hosts.removal import Data
 
 @click.command()
 @click.argument("directory", metavar="DIR", envvar="BFT_CLUSTER", type=click.Path(path_type=Path))
-@click.option("--new", "is_new", is_flag=True, help="Confirm that the cluster is new or restored, and has never run.")
+@click.option("--new", "is_new", is_flag=True, help="Confirm that the replicas in DIR have never run.")
 @click.option(
     "--instead-of",
     "old_directory",

@@ -59,8 +59,8 @@ class HandOver:
         """Raise NoQuorum unless the replicas or the operator have said whether this one may have run before."""
         if self._timing(placed, seen) is Timing.UNKNOWN and not self._is_new:
             raise NoQuorum(
-                f"too few replicas answer to tell whether replica {placed.replica.entry.id} has run before; if the "
-                "cluster has never run, pass --new; if this directory may be an old copy, start the others first"
+                f"too few replicas answer to tell whether replica {placed.replica.entry.id} has run before; if it "
+                "has never run, pass --new; if this directory may be an old copy, start the others first"
             )
 
     def _timing(self, placed: Placed, seen: Sequence[Observation]) -> Timing:

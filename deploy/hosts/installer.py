@@ -86,9 +86,9 @@ class Installer:
             self._report("note: the hosts keep their release, because the cluster runs under an override")
             service = service._replace(replaces=False)
         if instead_of is not None:
-            if instead_of.cluster.config.cluster == self._cluster.config.cluster:
-                raise ConfigurationError("--instead-of must name the directory of another cluster")
-            make_way(instead_of, self._report)
+            if len(self._suitable_hosts()) < min(len(self._replicas), self._quorums.quorum):
+                raise EnvironmentFailure("nothing was changed: too few hosts can run the restored cluster")
+            make_way(instead_of, self._cluster, self._report)
         self._check_hosts()
         if not self._hosts:
             return
@@ -152,19 +152,26 @@ class Installer:
     # --- the checks
 
     def _check_hosts(self) -> None:
+        for name, found in self._suitable_hosts().items():
+            with self._failures.isolated(name):
+                self._checked.append(_Host(name, found, plan.place_all(self._replicas[name], found, self._directory)))
+        for host in self._hosts:
+            self._warn_of_firewalls(host)
+
+    def _suitable_hosts(self) -> dict[str, Survey]:
         self._report(f"checking {', '.join(self._replicas)}")
         answers = self._survey(list(self._replicas))
         if bare := [name for name, answer in answers.items() if isinstance(answer, NoPython)]:
             self._playbooks.run("python", {name: {} for name in bare})
             answers |= self._survey(bare)
+        suitable = {}
         for name, answer in answers.items():
             with self._failures.isolated(name):
                 if isinstance(answer, BftError):
                     raise answer
                 plan.check_host(name, answer, clock_bound_s=self._cluster.config.parameters.clock_bound_ns / 1e9)
-                self._checked.append(_Host(name, answer, plan.place_all(self._replicas[name], answer, self._directory)))
-        for host in self._hosts:
-            self._warn_of_firewalls(host)
+                suitable[name] = answer
+        return suitable
 
     def _survey(self, hosts: Sequence[str]) -> dict[str, Survey | BftError]:
         def ask(host: str) -> Survey | BftError:
@@ -288,7 +295,7 @@ class Installer:
         for unit in [each.unit for each in placed if each.replica.is_joining]:
             with self._failures.isolated(unit.host):
                 unit.systemctl("start")
-                self._report(f"{unit.name} runs on {unit.host}, and takes part once the members have added it")
+                self._report(f"{unit.name} started on {unit.host}, and takes part once the members have added it")
 
     def _bring_up(self, members: Sequence[int]) -> None:
         verdict = Units(self._cluster, report=self._report).bring_up(members, timeout_s=self._timeout_s)

@@ -141,11 +141,7 @@ def _place(replica: Replica, survey: Survey, directory: str) -> Placed:
             f"{host} has several copies of replica {number} ({plain(', '.join(sorted(found)))}); move all but the one "
             f"that ran last out of {REPLICAS}"
         )
-    if replica.answers and not any(each.is_running for each in found.values()):
-        raise EnvironmentFailure(
-            f"replica {number} is running, but not as a unit on {host}, and a second process would be a faulty "
-            "replica; stop it the way it was started, or check which machine ssh reaches under that name"
-        )
+    require_no_other_process(replica, survey)
     for name, there in found.items():
         if not re.match(DIRECTORY_NAME, name):
             raise EnvironmentFailure(
@@ -171,6 +167,20 @@ def _place(replica: Replica, survey: Survey, directory: str) -> Placed:
             f"move its files out of {REPLICAS}"
         )
     return Placed(replica, unit, Step.SEND)
+
+
+def runs_as_unit(replica: Replica, survey: Survey) -> bool:
+    """Return whether systemd on the host runs the replica with this key."""
+    return any(each.is_running and _has_key_of(replica, each) for each in survey.directories.values())
+
+
+def require_no_other_process(replica: Replica, survey: Survey) -> None:
+    """Raise EnvironmentFailure if the replica answers although its unit is not running."""
+    if replica.answers and not runs_as_unit(replica, survey):
+        raise EnvironmentFailure(
+            f"replica {replica.entry.id} is running, but not as a unit on {replica.host}, and a second process would "
+            "be a faulty replica; stop it the way it was started, or check which machine ssh reaches under that name"
+        )
 
 
 def units_with_key(replica: Replica, survey: Survey) -> list[Unit]:
@@ -229,8 +239,8 @@ def judge_first_start(config: ClusterConfig, seen: Sequence[Observation], *, is_
     replica joins as if it had lost its disk, which is always safe.
     """
     quorums = Quorums.of(len(seen))
-    if is_joining:  # a replica in a later epoch does not answer, and one that refuses a new member has not admitted it
-        in_this_epoch = sum(o.reachable or o.denies_access for o in seen)
+    if is_joining:  # a replica in a later epoch does not answer
+        in_this_epoch = sum(o.reachable for o in seen)
         return Timing.IN_TIME if in_this_epoch >= quorums.quorum else Timing.UNKNOWN
     has_executed = quorums.vouched([o.status.last_executed for o in seen]) > config.parameters.begins.seq
     if config.epoch or has_executed or judge(seen, config.parameters).progress:

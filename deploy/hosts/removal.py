@@ -1,21 +1,24 @@
 """Takes a member's replicas off their hosts.  A replica is found by its key, and every step can be repeated."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from enum import Enum
 from typing import Final
 
 from bft.common.config import short_id
-from bft.errors import EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.ops.directory import RESTORED_FROM, ClusterDirectory
 from bft.ops.machines import ssh
 from bft.ops.machines.hosts import AS_USER, SUDO, Unit, forget_directory
 from bft.ops.progress import Report, ignore
-from bft.ops.status.health import judge
+from bft.protocol.quorum import Quorums
 from bft.replica.storage.repair import ASIDE
 from deploy.hosts import plan, survey
 from deploy.hosts.failures import Failures
 from deploy.hosts.inventory import Inventory
 
 _TIMEOUT_S: Final = 600.0
+_PROGRAMS: Final = ["/opt/bft/versions", "/opt/bft/current", "/opt/bft/previous"]
 
 # After an earlier run, the unit's file may be gone.
 _STOP: Final = """\
@@ -43,7 +46,7 @@ rm replica.crt
 _REMOVE_IF_UNUSED: Final = """\
 [ -z "$(find /etc/systemd/system -path '*.wants/bft-*')" ] || exit 0
 [ -z "$(systemctl list-units --no-legend --state=active,activating 'bft-*')" ] || exit 0
-rm -rf /opt/bft /etc/systemd/system/bft-replica@.service
+rm -rf "$@" /etc/systemd/system/bft-replica@.service
 systemctl daemon-reload
 echo removed
 """
@@ -57,12 +60,21 @@ class Data(Enum):
     DELETE = "delete"
 
 
-def make_way(old: Inventory, report: Report) -> None:
-    """Set aside the replicas of a cluster that a restored one replaces.  Raises EnvironmentFailure if it works."""
-    if judge(old.observations, old.cluster.config.parameters).progress:
+def make_way(old: Inventory, new: ClusterDirectory, report: Report) -> None:
+    """Set aside the replicas of the cluster that `new` was restored from.  Raises BftError if it may still work."""
+    directory = old.cluster.directory
+    origin = new.directory / RESTORED_FROM
+    if not origin.exists() or origin.read_text().strip() != old.cluster.config.cluster:
+        raise ConfigurationError(f"nothing was changed: {new.directory} was not restored from {directory}")
+    working = {o.id for o in old.observations if o.has_data}
+    for host, replicas in old.own_replicas.items():
+        with suppress(EnvironmentFailure):  # a replica may be out of reach only from here
+            found = survey.ask(host)
+            working |= {each.entry.id for each in replicas if not each.answers and plan.runs_as_unit(each, found)}
+    if len(working) >= Quorums.of(len(old.observations)).quorum:
         raise EnvironmentFailure(
-            f"nothing was changed: the cluster of {old.cluster.directory} works, and may have writes that the new one "
-            f"does not have; if you want to replace it anyway, stop it with `bft cluster down {old.cluster.directory}`"
+            f"nothing was changed: a quorum of the replicas of {directory} is running, and may have writes that the "
+            f"new cluster does not have; to replace them anyway, stop them with `bft cluster down {directory}`"
         )
     failures = Failures(ignore)
     uninstall(old, Data.SET_ASIDE, failures, report)
@@ -77,6 +89,7 @@ def uninstall(inventory: Inventory, data: Data, failures: Failures, report: Repo
         with failures.isolated(host):
             found = survey.ask(host)
             for replica in replicas:
+                plan.require_no_other_process(replica, found)
                 units = plan.units_with_key(replica, found)
                 if not units:
                     report(f"{host} does not have replica {replica.entry.id}")
@@ -88,7 +101,8 @@ def uninstall(inventory: Inventory, data: Data, failures: Failures, report: Repo
             own_keys = {replica.entry.public_key for replica in replicas}
             has_others = any(each.public_key not in (b"", *own_keys) for each in found.directories.values())
             if data is not Data.SET_ASIDE:
-                is_removed = not has_others and "removed" in _run(host, SUDO, _REMOVE_IF_UNUSED).splitlines()
+                paths = ["/opt/bft"] if data is Data.DELETE else _PROGRAMS  # the data needs its service's releases
+                is_removed = not has_others and "removed" in _run(host, SUDO, _REMOVE_IF_UNUSED, *paths).splitlines()
                 report(f"bft was removed from {host}" if is_removed else f"bft stays on {host}, where it is still used")
 
 

@@ -264,6 +264,12 @@ def test_savepoints_and_refusals_work_in_the_second_process_too(author: Author) 
     assert author.texts() == ["bad_event True", "milk"], author.shown
 
 
+def test_the_second_process_adds_no_work_to_a_call(author: Author) -> None:
+    churn = "[self.notes.delete(ctx, each) for each in range(1, 9)]; return ctx.store.work + ctx.store.keeping_work"
+    author.save(SOURCE.replace(RETURN, churn))
+    author.bft("call add text=milk")
+
+
 def test_a_running_program_continues_after_a_restart_and_no_call_is_repeated(author: Author) -> None:
     with bft.sync.connect(author.cluster.directory, timeout=120) as client:
         for text in (b"a", b"b", b"c"):

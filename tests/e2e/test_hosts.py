@@ -149,11 +149,8 @@ def test_a_new_member_is_admitted_by_following_the_messages_and_backs_up_from_it
         install = advised(network.type("bft member join centre m0/cluster.toml"), "install it with")[0]
         shutil.copytree(network.home / "centre", network.home / "old-copy")
         network.type(install)
-        admitting = network.start("bft member admit centre/centre.card --cluster m0")
-        await_line(admitting, "waiting for the approvals")
+        network.type("bft member admit centre/centre.card --cluster m0")
         network.type("for each in m1 m2; do echo y | bft approve --cluster $each; done")
-        output, _ = admitting.communicate()
-        assert admitting.returncode == 0, output
         network.type("bft kv put centre/price 7 --cluster centre")
         healthy(network, "centre")
         assert "votes again" in network.type("bft cluster restart centre --timeout 120")
@@ -229,7 +226,7 @@ def test_a_divergence_damage_and_a_lost_quorum_are_repaired_by_following_the_adv
     (uninstall,) = commands("Uninstall")
     uninstall = uninstall.replace("prod", "prod-2")
     network.type(uninstall)
-    assert not any((network.disk(host) / "opt/bft").exists() for host in HOSTS)
+    assert not any((network.disk(host) / "opt/bft/versions").exists() for host in HOSTS)
     network.type("deploy/install.sh prod-2")
     assert network.type("bft call sell item=vase --cluster prod-2").strip() == "400"
     network.type(f"{uninstall} --delete-data")

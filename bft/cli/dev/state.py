@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import cache, partial
 from itertools import groupby
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import msgspec.json
 from msgspec.structs import replace
@@ -56,6 +56,8 @@ class _NewCalls(Checks):
         service = self._calls.service
         checked = partial(super().run, function, arguments)
         if self._calls.has_hooks or function not in (service.apply, service.query, service.on_due):
+            return checked()
+        if not self._workspace.has_created(cast("ReadContext", arguments[0])):  # a dry run
             return checked()
         result: T = self._twin.run(self._workspace, function.__name__, checked, arguments)
         return result

@@ -19,6 +19,7 @@ from bft.errors import ApplicationError
 from bft.execution.workspace import Workspace
 from bft.protocol.contract.results import encode_refusal
 from bft.protocol.contract.state_machine import Context, ReadContext, StateMachine
+from bft.protocol.contract.stores import ReadWriteStore
 from bft.protocol.contract.units import ARITHMETIC
 from bft.testing import NotDeterministic
 
@@ -65,12 +66,7 @@ class Twin:
         Returns or raises what `first` did, or raises NotDeterministic.
         """
         keys = workspace.keys
-        work_before = keys.work
-        undo: list[Callable[[], None]] = []
-        if isinstance(arguments[0], Context):
-            undo.append(partial(keys.return_to, keys.savepoint()))
-            undo.append(partial(workspace.events.return_to, workspace.events.savepoint()))
-        keys.work = work_before
+        events = workspace.events.savepoint()
         result = refusal = None
         try:
             result = first()
@@ -80,12 +76,15 @@ class Twin:
                 raise
             refusal = error
             expected = _Effects(encode_refusal(error))
-        for step in undo:
-            step()
-        work_after = keys.work
-        keys.work = work_before
+        work = keys.work
+        if isinstance(arguments[0], Context):
+            keys.rollback()
+            keys.begin()
+            workspace.events.return_to(events)
+        else:
+            workspace.store.begin_query()
         found = self._repeat(workspace, name, arguments)
-        keys.work = work_after
+        keys.work = work
         for part, mine, other in zip(_Effects._fields, expected, found, strict=True):
             if mine != other:
                 raise NotDeterministic(
@@ -151,7 +150,9 @@ class _Remote:
         return _Remote(self._parent, value.number) if isinstance(value, _Object) else value
 
     def __getattr__(self, method: str) -> Any:
-        return self._use("__getattribute__", method) if method == "work" else partial(self._use, method)
+        if isinstance(getattr(ReadWriteStore, method, None), property):
+            return self._use("__getattribute__", method)
+        return partial(self._use, method)
 
     def __call__(self, *arguments: Any, **named: Any) -> Any:
         return self._use("__call__", *arguments, **named)

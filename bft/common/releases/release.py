@@ -26,6 +26,7 @@ from bft.protocol.messagepack import pack
 from bft.protocol.rules.limits import CODE_DIGITS, RELEASE_BYTES_MAX, RELEASE_FILES_MAX
 
 _COMPILED: Final = (b".pyc", b".so", b".pyd")
+_BOUNDED_METHODS: Final = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)  # a read does not limit the memory of the others
 _TOO_LARGE: Final = (
     f"it exceeds the journal's limit of {RELEASE_BYTES_MAX >> 20} MiB or {RELEASE_FILES_MAX} files; "
     "move the service into a separate package"
@@ -114,7 +115,7 @@ def find_release(service: str, within: Path | None = None) -> Release | None:
         return replace(release, folder=places[0].parent) if is_in_folder else release
     except _NotCovered as reason:
         objection = f"{name} cannot be a release because {reason}"
-    except (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error) as error:
+    except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile, zlib.error) as error:
         objection = f"{name} cannot be a release because one of its files could not be read: {error}"
     return Release(name, {}, "", objection, _source_digest(places))
 
@@ -137,7 +138,7 @@ def _installed_at(name: str) -> list[Path]:
 def _places_within(within: Path, name: str) -> list[Path]:
     if within.is_dir():
         return [place for place in (within / name, within / f"{name}.py") if place.exists()][:1]
-    with suppress(OSError, zipfile.BadZipFile), zipfile.ZipFile(within) as archive:
+    with suppress(OSError, ValueError, NotImplementedError, zipfile.BadZipFile), zipfile.ZipFile(within) as archive:
         tops = {entry.partition("/")[0] for entry in archive.namelist()}
         return [within / top for top in (name, f"{name}.py") if top in tops][:1]
     return []
@@ -202,6 +203,8 @@ def _in_zip(place: Path) -> Iterator[tuple[bytes, bytes]]:
         for name in archive.namelist():
             path = os.fsencode(name[len(inside) + 1 :])
             if name == inside or (name.startswith(f"{inside}/") and _is_covered(path)):
+                if archive.getinfo(name).compress_type not in _BOUNDED_METHODS:
+                    raise _NotCovered(f"Python cannot import from {file}; create it with `bft release --out`")
                 with archive.open(name) as member:
                     yield path, member.read(RELEASE_BYTES_MAX + 1)
 

@@ -33,7 +33,6 @@ from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes, thro
 from bft.ops.status.versions import NotYet, older_bft_advice
 from bft.protocol import messagepack
 from bft.protocol.quorum import Quorums
-from bft.protocol.voting import Obstacle
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
@@ -114,7 +113,7 @@ def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation
 
 def _last_resort(cluster: ClusterDirectory, observations: Sequence[Observation], quorums: Quorums) -> list[str]:
     """Name the runbook for a cluster that may have lost its quorum for good."""
-    with_data = [o for o in observations if o.reachable and o.status.obstacle is not Obstacle.AMNESIA]
+    with_data = [o for o in observations if o.has_data]
     if len(with_data) >= quorums.quorum or cluster.is_in_pods:
         return []
     command = f"bft backup {quote(str(cluster.directory))} --from-disks --out saved"

@@ -52,7 +52,7 @@ from bft.ops.journal.selection import Moment, last_before
 from bft.ops.machines.hosts import units_of
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.restore.backup_replay import BackedUpState, replay
-from bft.ops.restore.from_hosts import download_backup
+from bft.ops.restore.from_hosts import download_backup, keep_releases
 from bft.ops.status.observation import observe, open_present
 from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
 from bft.replica.storage import backup as files
@@ -172,12 +172,13 @@ def back_up_own(cluster: ClusterDirectory, replica: int, out: Path, report: Repo
     unit = units_of(cluster.directory, cluster.config)[replica]
     unit.require_key(cluster.config.replica_keys[replica])
     with scratch_directory(out.absolute().parent) as scratch:
-        file = download_backup(cluster, unit, scratch, report)
+        file, *releases = download_backup(unit, scratch, report)
         try:
             found = files.verify(file, local_epochs(cluster.directory))
         except VerificationFailed as error:
             raise VerificationFailed(f"{unit.host} has sent an invalid backup: {error}") from error
         files.publish(file, out)
+        keep_releases(cluster, releases)
     return SavedBackup(
         found.config.cluster, found.certificate.seq, found.root or b"", out.stat().st_size, len(found.batches)
     )

@@ -46,20 +46,23 @@ done
 """
 
 
-def download_backup(cluster: ClusterDirectory, unit: Unit, scratch: Path, report: Report) -> Path:
-    """Return the unverified backup, in the empty folder `scratch`.  Raises EnvironmentFailure or OSError."""
+def download_backup(unit: Unit, scratch: Path, report: Report) -> list[Path]:
+    """Download the unverified backup, then the releases, into the empty `scratch`.  Raises BftError or OSError."""
     files, code, output = _download(unit, _SCRIPT, [BFT, unit.directory, SERVICE_LINK], scratch)
     if not files or code not in (ExitCode.OK, ExitCode.DATA_DIRECTORY):
         raise ssh.failure(unit.host, ["bft", "backup", str(unit.directory)], code, output)
     if code:
         report(f"warning: the data on {unit.host} is damaged, so its backup contains only the undamaged part")
-    backup, *releases = files
+    return files
+
+
+def keep_releases(cluster: ClusterDirectory, releases: Sequence[Path]) -> None:
+    """Save the downloaded files that are releases of the cluster's service in the member's directory."""
     for file in releases:
         release = find_release(cluster.config.service, file)
         if release is not None and release.digest:
             with suppress(OSError):  # the user may not have write permission, and the backup matters more
                 keep(cluster.directory, release)
-    return backup
 
 
 def download_journal(unit: Unit, wanted: range, interval: int, data: Path) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import plain
-from bft.errors import EnvironmentFailure, ServiceError
+from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import ssh
 from bft.ops.machines.hosts import BFT, USER, Unit, units_of
@@ -70,39 +70,51 @@ class Units:
     # --- the rolling restart
 
     def select(self, only: int | None, *, overriding: bool = False) -> list[int]:
+        """An override goes on without up to f hosts, because one of them must not prevent the end of an outage."""
         replicas = self.installed(only)
-        try:
-            _for_each(replicas, self.is_down)
-        except EnvironmentFailure as error:
-            raise EnvironmentFailure(f"nothing was restarted: {error}; --replica selects a single replica") from error
-        if self._cluster.config.service != KEY_VALUE:
-            self._check_releases(replicas, overriding=overriding)
-        _for_each(replicas, lambda replica: self._check_start(self._unit(replica), overriding=overriding))
-        return replicas
+        allowed, otherwise = self._allowed_releases(overriding=overriding)
+        errors: dict[int, BftError] = {}
 
-    def _check_releases(self, replicas: Sequence[int], *, overriding: bool) -> None:
-        """Raise ServiceError unless each host would start with a release that it may run."""
+        def check(replica: int) -> None:
+            try:
+                unit = self._unit(replica)
+                unit.state()
+                if allowed:
+                    digest = selected_release(unit.host, self._cluster.config.service)
+                    if digest not in allowed:
+                        raise ServiceError(f"{unit.host} has the release {digest[:12]}, {otherwise}")
+                self._check_start(unit, overriding=overriding)
+            except BftError as error:
+                errors[replica] = error
+
+        _for_each(replicas, check)
+        spare = min(Quorums.of(len(self._cluster.config.replicas)).f, len(replicas) - 1) if overriding else 0
+        for replica, error in sorted(errors.items()):
+            if len(errors) > spare:
+                advice = "" if overriding else "; --replica selects a single replica"
+                raise type(error)(f"nothing was restarted: {error}{advice}") from error
+            self._report(f"warning: leaving out replica {replica}, which counts as faulty: {error}")
+        return [replica for replica in replicas if replica not in errors]
+
+    def _allowed_releases(self, *, overriding: bool) -> tuple[set[str], str]:
+        """Return the releases with which a host may start, or none if any will do, and the remedy for another one."""
         service = self._cluster.config.service
+        if service == KEY_VALUE:
+            return set(), ""
         observations = observe(self._cluster)
         approved = approved_releases(observations, Quorums.of(len(observations)))
         installed = installed_release(service)
         command = f"deploy/install.sh {self._directory}"
         if overriding and installed is not None:
-            allowed = {installed.digest}
             why = f"but this machine has {installed.digest[:12]}; run `{command} --unapproved` first"
-        elif approved is not None:
-            allowed = {approved.in_force, *approved.successors, *[release_of(o.status).running for o in observations]}
+            return {installed.digest}, why
+        if approved is not None:
+            running = [release_of(o.status).running for o in observations]
             why = f"which is not approved; run `{command}` to replace it, or install it here too if it is the right one"
-        else:
-            return
-
-        def check(replica: int) -> None:
-            host = self._unit(replica).host
-            digest = selected_release(host, service)
-            if digest not in allowed:
-                raise ServiceError(f"nothing was restarted: {host} has the release {digest[:12]}, {why}")
-
-        _for_each(replicas, check)
+            return {approved.in_force, *approved.successors, *running}, why
+        if overriding:
+            raise ServiceError(f"nothing was restarted: {service} is not on this machine; put it on BFT_RELEASE_PATH")
+        return set(), ""
 
     def _check_start(self, unit: Unit, *, overriding: bool) -> None:
         """Raise EnvironmentFailure if the replica's settings or releases cannot be loaded."""
@@ -110,8 +122,7 @@ class Units:
             ssh.run(unit.host, check_command(self._cluster.config.service, [unit.directory], overriding=overriding))
         except EnvironmentFailure as error:
             raise EnvironmentFailure(
-                f"nothing was restarted: {error}; if a library is missing, list it in "
-                f"{self._directory}/requirements.txt, and run install.sh"
+                f"{error}; if a library is missing, list it in {self._directory}/requirements.txt, and run install.sh"
             ) from error
 
     def is_down(self, replica: int) -> bool:
@@ -150,7 +161,7 @@ class Units:
     # --- several replicas at once
 
     def bring_up(self, replicas: Sequence[int], *, timeout_s: float) -> Verdict | None:
-        """Start the replicas and wait until they answer.  If the cluster has no others, also have it execute a request.
+        """Start the replicas and wait until they answer.  If the cluster should work then, have it execute a request.
 
         Raises the same errors as `bft.ops.running.lifecycle.bring_up`.
         """
@@ -159,12 +170,12 @@ class Units:
         while True:
             observations = observe(self._cluster)
             check_release(self._cluster, [observations[replica] for replica in replicas])
-            if len(replicas) < len(observations):
-                return None
             verdict = judge(observations, self._cluster.config.parameters)
             if verdict.progress:
                 require_execution(self._cluster, timeout_s=timeout_s, report=self._report)
                 return verdict
+            if len(replicas) < len(observations):  # the others may be down
+                return None
             if time.monotonic() > deadline:
                 raise no_progress(self._cluster, verdict, timeout_s)
             time.sleep(_POLL_S)

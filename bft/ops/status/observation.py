@@ -29,6 +29,7 @@ from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
 from bft.ops.machines import launcher
 from bft.ops.status.replica_status import read_process, read_status
 from bft.protocol.quorum import Quorums
+from bft.protocol.voting import Obstacle
 
 if TYPE_CHECKING:
     from bft.client.identity import ClientIdentity
@@ -58,6 +59,11 @@ class Observation:
     @property
     def reachable(self) -> bool:
         return not self.trouble
+
+    @property
+    def has_data(self) -> bool:
+        """Whether the replica answered, and does not report that it lost its disk."""
+        return self.reachable and self.status.obstacle is not Obstacle.AMNESIA
 
 
 def answers(observations: Sequence[Observation]) -> list[ReportedStatus]:

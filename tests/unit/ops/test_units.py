@@ -9,16 +9,19 @@ import pytest
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.errors import ConfigurationError, EnvironmentFailure, ServiceError
-from bft.ops.directory import ClusterDirectory
+from bft.ops.directory import RESTORED_FROM, ClusterDirectory
 from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.machines import hosts, ssh
+from bft.ops.progress import ignore
 from bft.ops.restore.backup import back_up_from_disks
 from bft.ops.running.lifecycle import bring_up
 from bft.ops.running.units import Units
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import judge_with_markers
+from deploy.hosts.inventory import Inventory
+from deploy.hosts.removal import make_way
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.unit.ops.reports import down, up
 
@@ -111,6 +114,27 @@ def test_nothing_is_stopped_for_an_override_with_a_release_that_the_hosts_do_not
     answer(f'case "$command" in *" release "*) echo digest {"0" * 40}; exit;; *stop*) exit 1; esac', STOPPED)
     with pytest.raises(ServiceError, match=r"nothing was restarted: a has the release 0+, .* --unapproved` first"):
         Units(shop).stop_for_new_code(None, overriding=True, accepting=True)
+
+
+def test_one_host_cannot_prevent_an_override(answer, tmp_path, monkeypatch):
+    monkeypatch.setenv("BFT_RELEASE_PATH", str(ShopCode(tmp_path / "code").directory))
+    shop = install(tmp_path / "shop", SERVICE)
+    answer(f'case "$command" in *" release "*) echo digest {shop.config.release}; exit; esac', STOPPED, login=B_IS_DOWN)
+    assert Units(shop).select(None, overriding=True) == [0, 2, 3]
+
+
+def test_a_restored_cluster_replaces_only_the_one_that_it_was_restored_from(cluster, tmp_path):
+    old = Inventory(cluster, [down(replica) for replica in range(4)], [], {})
+    with pytest.raises(ConfigurationError, match="was not restored from"):
+        make_way(old, install(tmp_path / "other"), ignore)
+
+
+def test_a_cluster_in_a_view_change_is_not_replaced(cluster, tmp_path):
+    new = install(tmp_path / "prod-2")
+    (new.directory / RESTORED_FROM).write_text(cluster.config.cluster)
+    old = Inventory(cluster, [down(0), *[up(replica, active=False) for replica in (1, 2, 3)]], [], {})
+    with pytest.raises(EnvironmentFailure, match=r"a quorum .* is running"):
+        make_way(old, new, ignore)
 
 
 @pytest.mark.parametrize(

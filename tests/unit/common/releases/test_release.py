@@ -96,6 +96,15 @@ def test_changing_any_file_in_a_zip_changes_the_release_digest(installed, tmp_pa
     assert read(tmp_path / "other.zip").digest != read(installed).digest
 
 
+def test_a_zip_that_python_cannot_import_from_is_not_unpacked(tmp_path):
+    with zipfile.ZipFile(tmp_path / "other.zip", "w", zipfile.ZIP_BZIP2) as archive:
+        for name, text in FILES.items():
+            archive.writestr(name, text)
+    release = read(tmp_path / "other.zip")
+    assert not release.files
+    assert "bft release --out" in release.objection
+
+
 def test_a_source_only_release_keeps_its_digest_from_version_0_1(installed, tmp_path):
     names = sorted([name for name in FILES if name.endswith(".py")])
     of_0_1 = sha256(b"".join([msgpack.packb((name[5:].encode(), FILES[name].encode())) for name in names]))

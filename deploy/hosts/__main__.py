@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from bft.common.escaping import plain
 from bft.errors import BftError, EnvironmentFailure, ExitCode
@@ -34,7 +35,7 @@ from deploy.hosts.removal import Data
 )
 @click.option("--previous", is_flag=True, help="Go back to the previous version of bft, with a rolling restart.")
 @click.option("--unapproved", is_flag=True, help="Install your service even if it is not approved, for an override.")
-@click.option("--uninstall", is_flag=True, help="Stop the replicas for good and remove bft. Keys and data stay.")
+@click.option("--uninstall", is_flag=True, help="Stop and disable the replicas, and remove bft. Keys and data stay.")
 @click.option("--delete-data", is_flag=True, help="With --uninstall: delete the replicas' keys and data too.")
 @click.option(
     "--timeout", type=click.FloatRange(0.1), default=120.0, show_default=True, help="Seconds to wait for replicas."
@@ -66,6 +67,8 @@ def install(
         raise click.UsageError("--instead-of requires --new")
     if delete_data and not uninstall:
         raise click.UsageError("--delete-data requires --uninstall")
+    if delete_data and click.get_current_context().get_parameter_source("directory") is not ParameterSource.COMMANDLINE:
+        raise click.UsageError("--delete-data ignores BFT_CLUSTER; specify DIR")
     failures = Failures(click.echo)
     errors: list[BftError] = []
     try:

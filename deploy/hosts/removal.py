@@ -74,7 +74,7 @@ def make_way(old: Inventory, new: ClusterDirectory, report: Report) -> None:
     if len(working) >= Quorums.of(len(old.observations)).quorum:
         raise EnvironmentFailure(
             f"nothing was changed: a quorum of the replicas of {directory} is running, and may have writes that the "
-            f"new cluster does not have; to replace them anyway, stop them with `bft cluster down {directory}`"
+            f"new cluster does not have; stop them with `bft cluster down {directory}`, then back up and restore again"
         )
     failures = Failures(ignore)
     uninstall(old, Data.SET_ASIDE, failures, report)

@@ -1,6 +1,7 @@
 """An author saves her service again and again while one `bft dev` is running."""
 
 import json
+import re
 import socket
 import string
 import subprocess
@@ -251,6 +252,12 @@ def test_a_result_a_write_or_an_event_that_depends_on_the_hash_seed_fails_the_ca
     assert author.texts() == []
 
 
+def test_a_difference_at_the_end_of_a_long_row_is_shown(author: Author) -> None:
+    author.save(SOURCE.replace("offset, text)", "offset, 200 * '.' + 'end:' + ''.join({*text}))"))
+    author.bft(f"call add text={string.ascii_letters}", ExitCode.FAILED)
+    assert re.search(r"end:\w+.* instead of .*end:\w+", author.shown)
+
+
 def test_savepoints_and_refusals_work_in_the_second_process_too(author: Author) -> None:
     attempt = """try:
             with ctx.atomic():
@@ -299,6 +306,11 @@ def test_skipping_time_runs_the_timers_that_become_due(author: Author, at: str) 
     assert author.texts() == []
     author.save(source + "# saved")
     assert author.texts() == []
+
+
+def test_time_is_not_skipped_while_nothing_runs(author: Author) -> None:
+    author.kill()
+    assert "no `bft dev` is running" in author.bft("dev --skip PT5M", ExitCode.CONFIGURATION)
 
 
 @pytest.mark.slow

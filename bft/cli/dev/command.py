@@ -123,9 +123,10 @@ def dev(
 
 
 def _skip(directory: Path, identity: str, duration: timedelta) -> None:
-    from bft.cli.dev.skipped_time import skip
+    from bft.cli.dev.skipped_time import require_running, skip
     from bft.client.sync import connect
 
+    require_running(directory)
     with connect(directory, identity=identity) as client:
         ahead = skip(directory, duration)
         client.next_offset()  # the batch of this request begins with the timers that are now due

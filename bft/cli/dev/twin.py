@@ -87,9 +87,10 @@ class Twin:
         keys.work = work
         for part, mine, other in zip(_Effects._fields, expected, found, strict=True):
             if mine != other:
+                subject = "timer" if name == "on_due" else "call"
                 raise NotDeterministic(
-                    f"the call is not deterministic: a process with another hash seed and time zone has the {part} "
-                    f"{other!r:.{_SHOWN_MAX}} instead of {mine!r:.{_SHOWN_MAX}}; for example, use sorted(...) on a set"
+                    f"the {subject} is not deterministic: a process with another hash seed and time zone has the "
+                    f"{part} {_difference(repr(other), repr(mine))}; for example, use sorted(...) on a set"
                 )
         if refusal is not None:
             raise refusal
@@ -112,6 +113,14 @@ class Twin:
 
 def _effects(workspace: Workspace, result: object) -> _Effects:
     return _Effects(result, workspace.keys.changes(), workspace.events.pending)
+
+
+def _difference(found: str, expected: str) -> str:
+    """Show both texts around the first character in which they differ."""
+    common = os.path.commonprefix([found, expected])  # noqa: RUF071 (these are not paths)
+    start = max(len(common) - _SHOWN_MAX // 2, 0)
+    omitted = "..." if start else ""
+    return " instead of ".join(omitted + text[start : start + _SHOWN_MAX] for text in (found, expected))
 
 
 def _without_functions(context: Any) -> Any:

@@ -201,7 +201,7 @@ def _replica_that_saved(cluster: ClusterDirectory, checkpoint: Seq, replicas: Se
 
 def _require_new(out: Path) -> None:
     if out.exists():
-        raise EnvironmentFailure(f"{out} already exists and will not be overwritten; specify another file")
+        raise EnvironmentFailure(f"{out} already exists and will not be overwritten; specify another name")
 
 
 def _copy_state(

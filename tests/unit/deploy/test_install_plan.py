@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
 from bft.common.config import load_cluster
 from bft.common.config.addresses import ALL_IPV4_ADDRESSES, Address
@@ -23,6 +24,7 @@ from bft.ops.status.observation import Observation
 from bft.ops.status.releases import Approved
 from bft.protocol.rules.versions import NEWEST
 from deploy.hosts import plan, probe, software, survey
+from deploy.hosts.__main__ import install
 from deploy.hosts.plan import Placed, Replica, Step
 from deploy.hosts.playbooks import Playbooks
 from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
@@ -283,3 +285,8 @@ def test_only_an_approved_release_replaces_the_one_on_a_host(tmp_path: Path, mon
         chosen(second.digest)
     keep(cluster.directory, second)
     assert chosen(first, second.digest) == (second.digest, True)
+
+
+def test_data_is_deleted_only_for_a_directory_that_the_command_line_names(tmp_path):
+    result = CliRunner().invoke(install, ["--uninstall", "--delete-data"], env={"BFT_CLUSTER": str(tmp_path)})
+    assert (result.exit_code, "ignores BFT_CLUSTER" in result.output) == (2, True)

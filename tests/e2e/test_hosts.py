@@ -43,7 +43,8 @@ def follow(network: Network, heading: str, block: int = 0) -> str:
 def advised(output: str, after: str) -> list[str]:
     """Return the commands that a line of the output suggests after these words."""
     line = next(line for line in output.splitlines() if after in line)
-    return re.findall("`([^`]+)`", line.partition(after)[2])
+    advice = line.partition(after)[2].replace("`install.sh", "`deploy/install.sh")  # the wheel does not have it
+    return re.findall("`([^`]+)`", advice)
 
 
 def as_root(network: Network, host: int, script: str) -> str:
@@ -188,7 +189,7 @@ def test_a_divergence_damage_and_a_lost_quorum_are_repaired_by_following_the_adv
     network.type("bft call refund item=vase --cluster prod")
     install_fix, resume = advised(network.type("bft doctor prod", code=ExitCode.DIVERGED), "fix the code")
     write_release(refund="pass")
-    assert f"`{install_fix}`" in network.type(resume, code=ExitCode.SERVICE)
+    assert advised(network.type(resume, code=ExitCode.SERVICE), "this machine has") == [install_fix]
     status = json.loads(network.type("bft cluster status prod --json", code=ExitCode.DIVERGED))
     assert [each["pid"] for each in status["replicas"]] == pids
     network.type(install_fix)

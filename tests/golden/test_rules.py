@@ -47,7 +47,7 @@ NOT_RULES = {
     "execution/event_log.py": "_MATCHED_BYTES",
     "execution/executor.py": "_REFUSAL_BYTES",
     "execution/query_answers.py": "_SMALL_QUERY _REPEATS_MAX _COUNTED_MAX _COUNT_BYTES",
-    "execution/reads.py": "_NEARLY_FULL_MAX",
+    "execution/reads.py": "_NEARLY_FULL_MAX DATE_AGE_MAX_NS",
     "execution/rights.py": "_SERVED_MAX",
     "execution/sessions.py": "_STORED_BYTES",
     "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",

@@ -104,7 +104,7 @@ class Units:
         observations = observe(self._cluster)
         approved = approved_releases(observations, Quorums.of(len(observations)))
         installed = installed_release(service)
-        command = f"deploy/install.sh {self._directory}"
+        command = f"install.sh {self._directory}"
         if overriding and installed is not None:
             why = f"but this machine has {installed.digest[:12]}; run `{command} --unapproved` first"
             return {installed.digest}, why

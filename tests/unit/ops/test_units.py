@@ -213,7 +213,7 @@ def test_the_status_advises_the_installer_for_a_release_that_a_host_does_not_hav
     missing = {"is_bound": True, "may_execute": False, "obstacle": "it is missing; add it to BFT_RELEASE_PATH"}
     verdict = judge_with_markers(cluster, [up(0, release=missing), up(1), up(2), up(3)])
     (finding,) = [str(each) for each in verdict.findings if each.kind is Kind.RELEASE]
-    assert "deploy/install.sh" in finding
+    assert "`install.sh " in finding
     assert "BFT_RELEASE_PATH" not in finding
 
 

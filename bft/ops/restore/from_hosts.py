@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 from bft.common.releases.kept import keep
 from bft.common.releases.release import find_release
@@ -46,14 +46,20 @@ done
 """
 
 
+class _Download(NamedTuple):
+    files: list[Path]
+    exit_code: int
+    messages: str
+
+
 def download_backup(unit: Unit, scratch: Path, report: Report) -> list[Path]:
     """Download the unverified backup, then the releases, into the empty `scratch`.  Raises BftError or OSError."""
-    files, code, output = _download(unit, _SCRIPT, [BFT, unit.directory, SERVICE_LINK], scratch)
-    if not files or code not in (ExitCode.OK, ExitCode.DATA_DIRECTORY):
-        raise ssh.failure(unit.host, ["bft", "backup", str(unit.directory)], code, output)
-    if code:
+    download = _download(unit, _SCRIPT, [BFT, unit.directory, SERVICE_LINK], scratch)
+    if not download.files or download.exit_code not in (ExitCode.OK, ExitCode.DATA_DIRECTORY):
+        raise ssh.failure(unit.host, ["bft", "backup", str(unit.directory)], download.exit_code, download.messages)
+    if download.exit_code:
         report(f"warning: the data on {unit.host} is damaged, so its backup contains only the undamaged part")
-    return files
+    return download.files
 
 
 def keep_releases(cluster: ClusterDirectory, releases: Sequence[Path]) -> None:
@@ -67,23 +73,24 @@ def keep_releases(cluster: ClusterDirectory, releases: Sequence[Path]) -> None:
 
 def download_journal(unit: Unit, wanted: range, interval: int, data: Path) -> None:
     """Save the unverified segments that contain the batches in the empty folder `data`.  A missing one is empty."""
-    names = [segment_name(first) for first in range(1, wanted.stop, interval)[(wanted.start - 1) // interval :]]
+    first_segment = (wanted.start - 1) // interval * interval + 1
+    names = [segment_name(first) for first in range(first_segment, wanted.stop, interval)]
     folder = unit.directory / "data" / JOURNAL
-    files, code, output = _download(unit, _SEGMENTS_SCRIPT, [folder / name for name in names], data)
-    if code:
-        raise ssh.failure(unit.host, ["cat", str(folder)], code, output)
+    download = _download(unit, _SEGMENTS_SCRIPT, [folder / name for name in names], data)
+    if download.exit_code:
+        raise ssh.failure(unit.host, ["cat", str(folder)], download.exit_code, download.messages)
     (data / JOURNAL).mkdir()
-    for file, name in zip(files, names, strict=False):
+    for file, name in zip(download.files, names, strict=False):
         file.rename(data / JOURNAL / name)
 
 
-def _download(unit: Unit, script: str, arguments: Sequence[object], scratch: Path) -> tuple[list[Path], int, str]:
-    """Run a script as the replica's user.  Return the files that it prints, its exit code and its other output."""
+def _download(unit: Unit, script: str, arguments: Sequence[object], scratch: Path) -> _Download:
+    """Run a script as the replica's user, and save the files that it prints."""
     words = [*AS_USER, "sh", "-c", script, "sh", *map(str, arguments)]
     messages: list[str] = []
     with ssh.started(unit.host, words, timeout_s=_TIMEOUT_S) as (process, output):
         files = list(_receive(output, scratch, messages))
-        return files, process.wait(), "\n".join(messages)
+        return _Download(files, process.wait(), "\n".join(messages))
 
 
 def _receive(output: IO[bytes], scratch: Path, messages: list[str]) -> Iterator[Path]:

@@ -365,7 +365,8 @@ def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> 
 
 
 def _fetch_body(address: Address, path: str, timeout_s: float) -> bytes:
-    head, _, body = _fetch(address, path, timeout_s).partition(b"\r\n\r\n")
+    response = _fetch(address, path, timeout_s)
+    head, _, body = response.partition(b"\r\n\r\n")
     version, _, status = head.partition(b"\r\n")[0].partition(b" ")
     if version.startswith(b"HTTP/") and status.startswith(b"503"):  # the body says why
         raise OSError(plain(body[:_REASON_BYTES_MAX].decode(errors="replace").strip()))

@@ -27,6 +27,7 @@ _WAIT_MAX_S = 240
 ROOT = Path(__file__).parents[2]
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}
 ENVIRONMENT.pop("BFT_CLUSTER", None)
+ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # as under `make`, and on a user's machine
 WEB_BIN = os.environ.get("WEB_BIN", "")  # the programs of a virtual environment with the web frameworks and gevent
 WEB_ENVIRONMENT = ENVIRONMENT | {"PYTHONPATH": os.pathsep.join(map(str, (ROOT, ROOT / "crypto")))}
 CONCURRENCY = 8

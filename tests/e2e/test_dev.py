@@ -1,6 +1,7 @@
 """An author saves her service again and again while one `bft dev` is running."""
 
 import json
+import os
 import re
 import socket
 import string
@@ -56,6 +57,7 @@ class Notes(Service):
         return [text for _, text in self.notes.items(ctx, limit=1000)]
 """
 RETURN = "return ctx.offset"
+SAVED_AT = 1_700_000_000  # every save has this time, so Python would take any byte code of the same size for current
 
 
 class Author:
@@ -91,6 +93,7 @@ class Author:
         """Save a file as an editor does, and return what the terminal shows for it."""
         before = len(self.shown)
         (self.folder / "draft").write_text(source)
+        os.utime(self.folder / "draft", (SAVED_AT, SAVED_AT))
         (self.folder / "draft").replace(self.folder / name)
         wait_until(lambda: "loaded" in self.shown[before:])
         return self.shown[before:]
@@ -215,8 +218,9 @@ def test_saves_are_noticed_without_inotify_watches(tmp_path: Path, monkeypatch: 
     assert next(changes)
 
 
-def test_a_second_file_is_reloaded_too(author: Author) -> None:
+def test_a_second_file_is_reloaded_too_even_if_it_is_saved_twice_in_one_second(author: Author) -> None:
     (author.folder / "marks.py").write_text("MARK = '!'")
+    os.utime(author.folder / "marks.py", (SAVED_AT, SAVED_AT))
     author.save("from marks import MARK\n" + SOURCE.replace("offset, text", "offset, text + MARK"))
     author.bft("call add text=milk")
     author.save("MARK = '?'", "marks.py")

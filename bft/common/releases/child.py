@@ -171,6 +171,8 @@ def _start_interpreter(parent: Parent) -> None:
     descriptor = parent.connection.fileno()
     os.set_inheritable(descriptor, True)
     os.environ["PYTHONHASHSEED"] = "random"
+    if sys.dont_write_bytecode:
+        os.environ["PYTHONDONTWRITEBYTECODE"] = "1"
     program = f"import sys; sys.path[:] = sys.argv[1:]; import {__name__}; {__name__}._continue_on({descriptor})"
     os.execv(sys.executable, [sys.executable, "-P", "-c", program, *sys.path])  # noqa: S606 (this very module)
 

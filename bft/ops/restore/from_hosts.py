@@ -22,7 +22,7 @@ from bft.ops.progress import Report
 from bft.replica.storage.journal import JOURNAL, segment_name
 
 _TIMEOUT_S: Final = 3600.0
-_LINES_MAX: Final = 256  # messages, and headers of files
+_LINES_MAX: Final = 256  # messages, and headers of files that were not asked for by name
 _PIECE_BYTES: Final = 1 << 20
 _HEADER: Final = re.compile(r"file of (\d{1,15}) bytes")
 # Prints each file after a header, the backup first.  A damaged replica still provides its undamaged part.
@@ -89,13 +89,13 @@ def _download(unit: Unit, script: str, arguments: Sequence[object], scratch: Pat
     words = [*AS_USER, "sh", "-c", script, "sh", *map(str, arguments)]
     messages: list[str] = []
     with ssh.started(unit.host, words, timeout_s=_TIMEOUT_S) as (process, output):
-        files = list(_receive(output, scratch, messages))
+        files = list(_receive(output, scratch, messages, lines_max=len(arguments) + _LINES_MAX))
         return _Download(files, process.wait(), "\n".join(messages))
 
 
-def _receive(output: IO[bytes], scratch: Path, messages: list[str]) -> Iterator[Path]:
+def _receive(output: IO[bytes], scratch: Path, messages: list[str], *, lines_max: int) -> Iterator[Path]:
     """Save and yield each file, and append the other lines to `messages`."""
-    for number in range(_LINES_MAX):
+    for number in range(lines_max):
         line = output.readline(_PIECE_BYTES).decode(errors="replace")
         if not line:
             return

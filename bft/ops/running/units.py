@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from functools import partial
 from shlex import quote
 from typing import Final
 
@@ -47,6 +48,7 @@ class Units:
         self._directory: Final = quote(str(cluster.directory))
         self._units: Final = units_of(cluster.directory, cluster.config)
         self._verified: Final[set[int]] = set()
+        self._spare = 0  # how many more hosts may fail before the command does
 
     def _unit(self, replica: int) -> Unit:
         if replica not in self._verified:
@@ -67,34 +69,49 @@ class Units:
             )
         return list(self._units) if only is None else [only]
 
+    def _for_each(self, replicas: Sequence[int], action: Callable[[int], object]) -> list[int]:
+        """Act on all replicas concurrently, so that a failing host holds up no other, and return those that succeeded.
+
+        Raises the first failure, unless the command can spare all the hosts that have failed.
+        """
+        with ThreadPoolExecutor(max_workers=len(replicas)) as pool:
+            results = {replica: pool.submit(action, replica) for replica in replicas}
+        outcomes = {replica: result.exception() for replica, result in results.items()}
+        errors = {replica: error for replica, error in outcomes.items() if error is not None}
+        for replica, error in errors.items():
+            if len(errors) > self._spare or not isinstance(error, BftError):
+                raise error
+            self._report(f"warning: leaving out replica {replica}, which counts as faulty: {error}")
+        self._spare -= len(errors)
+        return [replica for replica in replicas if replica not in errors]
+
     # --- the rolling restart
 
     def select(self, only: int | None, *, overriding: bool = False) -> list[int]:
-        """An override goes on without up to f hosts, because one of them must not prevent the end of an outage."""
+        """Return the replicas whose hosts are ready for a restart.  Raises BftError.
+
+        An override goes on without up to f hosts, whether they fail now or at a later step, because one of them must
+        not prevent the end of an outage.
+        """
         replicas = self.installed(only)
         allowed, otherwise = self._allowed_releases(overriding=overriding)
-        errors: dict[int, BftError] = {}
+        if overriding:
+            self._spare = min(Quorums.of(len(self._cluster.config.replicas)).f, len(replicas) - 1)
 
         def check(replica: int) -> None:
-            try:
-                unit = self._unit(replica)
-                unit.state()
-                if allowed:
-                    digest = selected_release(unit.host, self._cluster.config.service)
-                    if digest not in allowed:
-                        raise ServiceError(f"{unit.host} has the release {digest[:12]}, {otherwise}")
-                self._check_start(unit, overriding=overriding)
-            except BftError as error:
-                errors[replica] = error
+            unit = self._unit(replica)
+            unit.state()
+            if allowed:
+                digest = selected_release(unit.host, self._cluster.config.service)
+                if digest not in allowed:
+                    raise ServiceError(f"{unit.host} has the release {digest[:12]}, {otherwise}")
+            self._check_start(unit, overriding=overriding)
 
-        _for_each(replicas, check)
-        spare = min(Quorums.of(len(self._cluster.config.replicas)).f, len(replicas) - 1) if overriding else 0
-        for replica, error in sorted(errors.items()):
-            if len(errors) > spare:
-                advice = "" if overriding else "; --replica selects a single replica"
-                raise type(error)(f"nothing was restarted: {error}{advice}") from error
-            self._report(f"warning: leaving out replica {replica}, which counts as faulty: {error}")
-        return [replica for replica in replicas if replica not in errors]
+        try:
+            return self._for_each(replicas, check)
+        except BftError as error:
+            advice = "" if overriding else "; --replica selects a single replica"
+            raise type(error)(f"nothing was restarted: {error}{advice}") from error
 
     def _allowed_releases(self, *, overriding: bool) -> tuple[set[str], str]:
         """Return the releases with which a host may start, or none if any will do, and the remedy for another one."""
@@ -166,7 +183,7 @@ class Units:
         Raises the same errors as `bft.ops.running.lifecycle.bring_up`.
         """
         deadline = time.monotonic() + timeout_s
-        self.start(replicas, timeout_s=timeout_s)
+        replicas = self.start(replicas, timeout_s=timeout_s)
         while True:
             observations = observe(self._cluster)
             check_release(self._cluster, [observations[replica] for replica in replicas])
@@ -180,34 +197,17 @@ class Units:
                 raise no_progress(self._cluster, verdict, timeout_s)
             time.sleep(_POLL_S)
 
-    def start(self, replicas: Sequence[int], *, timeout_s: float) -> None:
-        """Start the replicas that are not running, and wait until all answer.  Raises BftError."""
-        _for_each(replicas, self._start)
-        deadline = time.monotonic() + timeout_s
-        while True:
-            observations = observe(self._cluster)
-            check_certificate(self._cluster, observations)
-            silent = [replica for replica in replicas if not observations[replica].reachable]
-            if not silent:
-                return
-            why = self.why_not_back(observations[silent[0]])
-            if time.monotonic() > deadline:
-                raise NotReady(
-                    f"replica {silent[0]} is not ready after {timeout_s:g} s: {why}; check the host's firewall, and "
-                    f"see `bft cluster logs {self._directory} --replica {silent[0]}`",
-                    log_tail=self.log_tail(silent[0]),
-                )
-            time.sleep(_POLL_S)
+    def start(self, replicas: Sequence[int], *, timeout_s: float) -> list[int]:
+        """Start the replicas that are not running, and return them once they answer.  Raises BftError."""
+        started = self._for_each(replicas, self._start)
+        return self._for_each(started, partial(self._await_answer, timeout_s=timeout_s))
 
-    def stop(self, replicas: Sequence[int]) -> None:
-        """Stop the replicas until they are started again or their hosts reboot.  Raises EnvironmentFailure."""
-        _for_each(replicas, lambda replica: self._report(f"replica {replica} {self._end_process(replica, 'stop')}"))
-        for o in observe(self._cluster, replicas):
-            if o.reachable:
-                raise EnvironmentFailure(
-                    f"replica {o.id} still answers at {o.asked}, so its process is not the unit's; stop it the way it "
-                    "was started"
-                )
+    def stop(self, replicas: Sequence[int]) -> list[int]:
+        """Stop the replicas until they are started again or their hosts reboot, and return them.
+
+        Raises EnvironmentFailure.
+        """
+        return self._for_each(replicas, self._stop)
 
     def stop_for_new_code(self, only: int | None, *, overriding: bool, accepting: bool = False) -> list[int]:
         """Stop the replicas together, and return them.  Raises BftError.
@@ -222,15 +222,15 @@ class Units:
         if overriding and sum(o.reachable for o in observations) < Quorums.of(len(observations)).weak:
             # Too few can say whether it is in force.  If it is, the override has no effect.
             unapproved = installed_release(self._cluster.config.service)
-        self.stop(replicas)
+        replicas = self.stop(replicas)
         if unapproved is not None:
             words = ["override", unapproved.digest]
             if replaced := reported_in_force(observations):
                 words += ["--replaces", replaced]
-            _for_each(replicas, lambda replica: self._unit(replica).bft_replica(*words))
+            replicas = self._for_each(replicas, lambda replica: self._unit(replica).bft_replica(*words))
             self._report(override_note(unapproved))
         if accepting:
-            _for_each(replicas, lambda replica: self._unit(replica).bft_replica("accept-results"))
+            replicas = self._for_each(replicas, lambda replica: self._unit(replica).bft_replica("accept-results"))
         return replicas
 
     def _start(self, replica: int) -> None:
@@ -238,6 +238,31 @@ class Units:
         outcome = "started" if self.is_down(replica) else "is already running"
         unit.systemctl("start")  # a running replica may be about to stop
         self._report(f"replica {replica} {outcome} on {unit.host}")
+
+    def _await_answer(self, replica: int, *, timeout_s: float) -> None:
+        deadline = time.monotonic() + timeout_s
+        while True:
+            observations = observe(self._cluster)
+            check_certificate(self._cluster, observations)
+            if observations[replica].reachable:
+                return
+            why = self.why_not_back(observations[replica])
+            if time.monotonic() > deadline:
+                raise NotReady(
+                    f"replica {replica} is not ready after {timeout_s:g} s: {why}; check the host's firewall, and "
+                    f"see `bft cluster logs {self._directory} --replica {replica}`",
+                    log_tail=self.log_tail(replica),
+                )
+            time.sleep(_POLL_S)
+
+    def _stop(self, replica: int) -> None:
+        self._report(f"replica {replica} {self._end_process(replica, 'stop')}")
+        (observation,) = observe(self._cluster, [replica])
+        if observation.reachable:
+            raise EnvironmentFailure(
+                f"replica {replica} still answers at {observation.asked}, so its process is not the unit's; stop it "
+                "the way it was started"
+            )
 
     def _end_process(self, replica: int, command: str) -> str:
         """Have systemd stop or restart a replica, wait until its process has ended, and say how it did."""
@@ -308,11 +333,3 @@ def _has_ended(unit: Unit, pid: int, *, within_s: float) -> bool:
             return False
         time.sleep(_POLL_S)
     return True
-
-
-def _for_each(replicas: Sequence[int], action: Callable[[int], object]) -> None:
-    """Act on all replicas concurrently, so that a failing host holds up no other.  Then raise the first failure."""
-    with ThreadPoolExecutor(max_workers=len(replicas)) as pool:
-        results = [pool.submit(action, replica) for replica in replicas]
-    for result in results:
-        result.result()

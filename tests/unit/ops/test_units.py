@@ -16,10 +16,12 @@ from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.machines import hosts, ssh
 from bft.ops.progress import ignore
 from bft.ops.restore.backup import back_up_from_disks
+from bft.ops.restore.from_hosts import download_journal
 from bft.ops.running.lifecycle import bring_up
 from bft.ops.running.units import Units
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import judge_with_markers
+from bft.replica.storage.journal import JOURNAL
 from deploy.hosts.inventory import Inventory
 from deploy.hosts.removal import make_way
 from tests.e2e.shop import SERVICE, ShopCode
@@ -51,9 +53,16 @@ def install(directory: Path, service: str = KEY_VALUE) -> ClusterDirectory:
     return ClusterDirectory.open(directory)
 
 
+def let_answer(monkeypatch: pytest.MonkeyPatch, answering: list[int]) -> None:
+    def observe(_cluster, replicas=range(4), **_):
+        return [up(replica) if replica in answering else down(replica) for replica in replicas]
+
+    monkeypatch.setattr("bft.ops.running.units.observe", observe)
+
+
 @pytest.fixture(autouse=True)
 def silent_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bft.ops.running.units.observe", lambda *_, **__: [down(replica) for replica in range(4)])
+    let_answer(monkeypatch, [])
 
 
 @pytest.fixture
@@ -121,6 +130,31 @@ def test_one_host_cannot_prevent_an_override(answer, tmp_path, monkeypatch):
     shop = install(tmp_path / "shop", SERVICE)
     answer(f'case "$command" in *" release "*) echo digest {shop.config.release}; exit; esac', STOPPED, login=B_IS_DOWN)
     assert Units(shop).select(None, overriding=True) == [0, 2, 3]
+
+
+@pytest.mark.parametrize("step", ["stop", "override", "accept-results", "start", "goes on answering", "never answers"])
+def test_one_host_cannot_abort_an_override_at_a_later_step(answer, tmp_path, monkeypatch, step):
+    monkeypatch.setenv("BFT_RELEASE_PATH", str(ShopCode(tmp_path / "code").directory))
+    shop = install(tmp_path / "shop", SERVICE)
+    release = f'case "$command" in *" release "*) echo digest {shop.config.release}; exit; esac'
+    answer(release, f'case "$host $command" in b*" {step} "*) exit 1; esac', STOPPED)
+    units = Units(shop)
+    let_answer(monkeypatch, [1] if step == "goes on answering" else [])
+    stopped = units.stop_for_new_code(None, overriding=True, accepting=True)
+    let_answer(monkeypatch, [0, 2, 3] if step == "never answers" else [0, 1, 2, 3])
+    assert units.start(stopped, timeout_s=0) == [0, 2, 3]
+
+
+def test_an_override_leaves_out_no_more_than_f_hosts_in_all_its_steps(answer, cluster):
+    answer('case "$host $command" in c*accept-results*) echo refused; exit 1; esac', STOPPED, login=B_IS_DOWN)
+    with pytest.raises(EnvironmentFailure, match="on c: refused"):
+        Units(cluster).stop_for_new_code(None, overriding=True, accepting=True)
+
+
+def test_a_journal_of_many_short_segments_is_downloaded(answer, cluster, tmp_path):
+    answer("yes file of 0 bytes | head -1000")
+    download_journal(hosts.units_of(cluster.directory, cluster.config)[0], range(1, 1001), 1, tmp_path)
+    assert len(list((tmp_path / JOURNAL).iterdir())) == 1000
 
 
 def test_a_restored_cluster_replaces_only_the_one_that_it_was_restored_from(cluster, tmp_path):

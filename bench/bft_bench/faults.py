@@ -1,10 +1,12 @@
 """Faults to inject during a run, such as `--behaviour 0=equivocate_split@8s..12s` or `--behaviour 2=crash@5s..8s`."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Self
 
 from bft.errors import ConfigurationError
+from bft.sim.behaviours.catalogue import BY_NAME
 from bft.sim.byzantine import parse
 
 CRASH: Final = "crash"  # the replica is killed abruptly, and restarted when the fault ends
@@ -82,6 +84,17 @@ def check(faults: Sequence[Fault], *, replicas: int, duration_s: float) -> None:
                 f"invalid --behaviour {fault}: the fault must start before it ends, "
                 f"and must lie within --duration ({duration_s:g} s)"
             )
+
+
+def in_words(text: str) -> str:
+    """Describe a value of `--vary behaviour` for a legend.  Combined, timed and custom faults stay as written."""
+    if text == NONE:
+        return "no fault"
+    found = re.fullmatch(r"(\d+)=(\w+)(?:\(([\w=.,]*)\))?", text)
+    if found is None or found[2] not in BY_NAME:
+        return text
+    settings = dict(re.findall(r"(\w+)=([^,]+)", found[3] or ""))
+    return f"replica {found[1]} {BY_NAME[found[2]].in_words(settings)}"
 
 
 def _seconds(text: str) -> float:

@@ -13,6 +13,7 @@ from matplotlib.ticker import FuncFormatter, NullLocator
 
 from bft_bench import show
 from bft_bench.documents import Figures, Percentile, Row, Run
+from bft_bench.faults import in_words
 from bft_bench.figures import table
 from bft_bench.figures.speed import percentiles
 from bft_bench.load.calls import Calls, Numbers
@@ -164,7 +165,7 @@ def curve(rows: Sequence[Row]) -> Figure:
     along = _main_variable(rows)
     figure, panel = _with_caption(4.0, _sweep_caption(rows))
     for axes, latency in zip(panel.subplots(1, 2, sharey=True), (table.P50, table.P99), strict=True):
-        for (label, series), look in zip(_lines(rows, along).items(), _looks(), strict=False):
+        for (label, series), look in zip(_lines(rows, along), _looks(), strict=False):
             rates, rate_bars = _medians(series, table.THROUGHPUT)
             is_by_time = latency is table.P99 and table.P99_BY_TIME.at(series[0])
             latencies, bars = _medians(series, table.P99_BY_TIME if is_by_time else latency)
@@ -193,7 +194,7 @@ def throughput(rows: Sequence[Row]) -> Figure:
         axes.invert_yaxis()
         axes.set_xlabel("successful calls/s")
         return figure
-    for (label, series), look in zip(_lines(rows, along).items(), _looks(), strict=False):
+    for (label, series), look in zip(_lines(rows, along), _looks(), strict=False):
         rates, bars = _medians(series, table.THROUGHPUT)
         axes.errorbar([float(row.values[along]) for row in series], rates, yerr=bars, label=label, **look)
     ticks = sorted({float(row.values[along]) for row in rows})
@@ -215,7 +216,7 @@ def throughput(rows: Sequence[Row]) -> Figure:
 def distribution(rows: Sequence[Row], load: Callable[[str], Result]) -> Figure:
     """Plot each point's latency by percentile, over the calls of all its runs, with a panel for each series."""
     along = _main_variable(rows)
-    groups = list(_lines(rows, along).items()) if along else [("", list(rows))]
+    groups = _lines(rows, along) if along else [("", list(rows))]
     caption = ["Each line covers the calls of all runs. It ends with a cross where only failed calls remain."]
     if any(map(table.P99_BY_TIME.at, rows)):
         caption.append("A closed loop makes few calls during a stall, so stalls show only at the far right.")
@@ -281,10 +282,15 @@ def _main_variable(rows: Sequence[Row]) -> str:
     return ""
 
 
-def _lines(rows: Sequence[Row], along: str) -> dict[str, list[Row]]:
+def _lines(rows: Sequence[Row], along: str) -> list[tuple[str, list[Row]]]:
+    """Return the label and the points of each line."""
     if along:
         rows = sorted(rows, key=lambda row: float(row.values[along]))
-    return series_of(rows, along)
+    lines = []
+    for label, series in series_of(rows, along).items():
+        behaviour = series[0].values.get("behaviour", "")
+        lines.append((label.replace(f"behaviour {behaviour}", in_words(behaviour)), series))
+    return lines
 
 
 def _medians(rows: Sequence[Row], figure: table.Figure) -> tuple[Numbers, Numbers]:
@@ -334,6 +340,7 @@ def _looks() -> Iterator[dict[str, Any]]:
 def _legend(panel: SubFigure) -> None:
     handles, labels = panel.axes[0].get_legend_handles_labels()
     if len(labels) > 1:
+        labels = [textwrap.fill(label, 110) for label in labels]
         columns = max(1, 110 // (8 + max(map(len, labels))))
         panel.legend(handles, labels, loc="outside upper center", ncols=columns, frameon=False, fontsize=9)
 

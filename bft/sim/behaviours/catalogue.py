@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
 from bft.sim.behaviours import backup, batches, clients, collusion, network, primary, transfer, view_change
 from bft.sim.behaviours.base import MS, SECOND, Behaviour
 from bft.sim.behaviours.combinators import Together
-from bft.sim.behaviours.strategy import Strategy
+from bft.sim.behaviours.strategy import SETTINGS_IN_WORDS, Strategy
 
 
 class MeasuredRole(StrEnum):
@@ -52,6 +52,17 @@ class CatalogueEntry:
         """The name and parameters, in the syntax accepted by `parse`."""
         settings = ", ".join(f"{name}={value}" for name, value in self.defaults.items())
         return f"{self.name}({settings})" if settings else self.name
+
+    def in_words(self, settings: Mapping[str, object]) -> str:
+        """Say what the behaviour does with these settings, which replace its defaults."""
+        if self.make is Strategy and settings:
+            parts = [words for name, words in SETTINGS_IN_WORDS.items() if name in settings]
+        else:
+            parts = [self.does, *(f"with {name}=`{name}`" for name in settings if f"`{name}`" not in self.does)]
+        text = ", ".join(parts)
+        for name, value in {**self.defaults, **settings}.items():
+            text = text.replace(f"`{name}`", str(value))
+        return text
 
     @property
     def must(self) -> str:

@@ -35,6 +35,22 @@ _HELD_MAX: Final = 1000
 _PADDING: Final = (bytes(4000),)
 _PADDING_REQUEST_BYTES_MAX: Final = 4096
 
+SETTINGS_IN_WORDS: Final = {
+    "ms": "holds each request for `ms` ms",
+    "unseen_ms": "ignores a request for `unseen_ms` ms unless a backup relays it",
+    "spared": "spares `spared` clients",
+    "batch": "passes on `batch` requests at a time",
+    "starved": "starves `starved` backups",
+    "rotate": "starves others every `rotate` batches",
+    "mute": "withholds its votes",
+    "complain": "complains about other primaries",
+    "usurp": "makes replica `usurp` lead",
+    "duty": "acts `duty`% of the time",
+    "period_ms": "repeats this every `period_ms` ms",
+    "padding": "pads each batch with `padding` requests",
+    "honest_ms": "behaves well for the first `honest_ms` ms of a view",
+}
+
 
 @dataclass(eq=False)
 class Strategy(Behaviour):

@@ -8,8 +8,11 @@ import pytest
 
 from bft.cli import main
 from bft.errors import EnvironmentFailure, ExitCode
+from bft.sim.behaviours.catalogue import BY_NAME
+from bft.sim.behaviours.strategy import SETTINGS_IN_WORDS
 from bft_bench import sweep
 from bft_bench.documents import Verdict
+from bft_bench.faults import in_words
 from bft_bench.options import BenchOptions
 from bft_bench.reports import plots, report
 from bft_bench.vary import combinations
@@ -56,6 +59,25 @@ def bench(tmp_path, monkeypatch) -> Bench:
 def test_commas_inside_a_behaviour_or_a_network_do_not_separate_values():
     found = combinations(["behaviour=0=after(2s,silent)", "network=lan,ms=2,mbit=5"], ["behaviour", "network"])
     assert found == [{"behaviour": "0=after(2s,silent)", "network": each} for each in ("lan", "ms=2,mbit=5")]
+
+
+@pytest.mark.parametrize(
+    ("written", "words"),
+    [
+        ("none", "no fault"),
+        ("2=delay", "replica 2 delays every message by 300 milliseconds"),
+        ("0=strategy(mute=1,ms=70)", "replica 0 holds each request for 70 ms, withholds its votes"),
+        ("0=sequence_gap(gap=3)", "replica 0 skips sequence numbers, so that nothing can be executed, with gap=3"),
+        ("0=silent@2s", "0=silent@2s"),
+        ("0=liars:TwoFaced", "0=liars:TwoFaced"),
+    ],
+)
+def test_a_legend_describes_a_fault_in_words(written, words):
+    assert in_words(written) == words
+
+
+def test_every_setting_of_a_strategy_has_words():
+    assert SETTINGS_IN_WORDS.keys() == BY_NAME["strategy"].defaults.keys()
 
 
 def test_every_point_is_measured_once_before_any_is_repeated(bench):

@@ -1,6 +1,6 @@
 """Kill the primary of a large, busy cluster when its log is full. Each replica has its own CPU core and uplink.
 
-`python -m tests.sim.sixteen` prints the table in docs/internals/performance.md.
+`python -m tests.sim.sixteen` prints the view, the pauses and the megabytes for 4 to 16 replicas.
 """
 
 from collections import Counter

@@ -52,17 +52,13 @@ def typed_reader(kind: type[T]) -> Callable[[bytes], T]:
     return msgspec.msgpack.Decoder(kind).decode
 
 
-def unpack(data: bytes, *, containers_max: int | None = None) -> Any:
+def unpack(data: bytes) -> Any:
     """Decode `data`, returning arrays as lists.
 
-    `containers_max` limits the total number of arrays, maps and extensions.  Use `unpack_bounded` for input that has a
-    known structure and may come from an attacker.
+    Use `unpack_bounded` for input that has a known structure and may come from an attacker.
     """
-    count = None if containers_max is None else _counter(containers_max)
     try:
-        if count is None:
-            return msgpack.unpackb(data)
-        return msgpack.unpackb(data, list_hook=count, object_hook=count, ext_hook=count)
+        return msgpack.unpackb(data)
     except _MALFORMED as error:
         raise ValueError(str(error)) from error
 
@@ -139,11 +135,11 @@ def _unpacker(*, array_max: int, text_max: int, buffer_bytes_max: int) -> Any:
     )
 
 
-def _counter(calls_max: int) -> Callable[..., object]:
+def _counter(calls_max: int) -> Callable[[object], object]:
     """Return a hook for a single `msgpack.unpackb` that raises ValueError if called more than `calls_max` times."""
     left = calls_max
 
-    def count(container: object, _extension_data: object = None) -> object:
+    def count(container: object) -> object:
         nonlocal left
         left -= 1
         if left < 0:

@@ -57,13 +57,6 @@ def test_a_value_over_its_limit_is_rejected(limit, value):
         read(2)
 
 
-def test_arrays_maps_and_extensions_count_together_as_containers():
-    data = b"\x93\x90\x80\xd4\x01\x00"
-    assert len(unpack(data, containers_max=4)) == 3
-    with pytest.raises(ValueError, match="too many"):
-        unpack(data, containers_max=3)
-
-
 def test_a_flat_array_cannot_contain_a_nonempty_array():
     with pytest.raises(ValueError, match="exceeds"):
         unpack_flat(pack((1, (2,))), text_max=0)

@@ -12,6 +12,7 @@ from typing import Any, Final, get_origin
 
 from bft.protocol.contract.state_machine import StateMachine
 from bft.service.calls import Method
+from bft.service.refusal_codes import with_nested_code
 from bft.service.tables import Index, Migration, Table
 from bft.service.topics import Topic
 
@@ -67,16 +68,9 @@ def code_of(service: type) -> Iterator[CodeType]:
             continue
         seen.add(function)
         waiting.append(unwrap(function))
-        for code in _with_nested(function.__code__):
+        for code in with_nested_code(function.__code__):
             yield code
             waiting += [function.__globals__.get(name) for name in code.co_names]
-
-
-def _with_nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _with_nested(constant)
 
 
 def _wrapped_by(member: Any) -> Any:

@@ -26,7 +26,7 @@ def refusal_codes(service: type, method: Callable[..., Any]) -> list[str]:
         if not isinstance(function, FunctionType) or function in seen:
             continue
         seen.add(function)
-        for code in _with_nested(function.__code__):
+        for code in with_nested_code(function.__code__):
             codes.update(_raised_in(code, function.__globals__, service))
             for name in code.co_names:
                 member = getattr_static(service, name, None) or function.__globals__.get(name)
@@ -36,11 +36,12 @@ def refusal_codes(service: type, method: Callable[..., Any]) -> list[str]:
     return sorted(codes)
 
 
-def _with_nested(code: CodeType) -> Iterator[CodeType]:
+def with_nested_code(code: CodeType) -> Iterator[CodeType]:
+    """Yield the code and all code that is defined inside it, such as that of lambdas."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _with_nested(constant)
+            yield from with_nested_code(constant)
 
 
 def _raised_in(code: CodeType, names: dict[str, Any], service: type) -> Iterator[str]:

@@ -22,7 +22,7 @@ from bft.sim.behaviours.base import MS
 from bft.sim.members import HOSTILE, HOSTILE_PREFIX, KEYS, TRESPASS, Members
 from bft.sim.signatures.symbolic import symbolic_change
 
-__all__ = ["DESCRIPTIONS", "NAMES", "ClientBehaviour", "ClientContext", "parse"]
+__all__ = ["NAMES", "ClientBehaviour", "ClientContext", "parse"]
 
 NUMBER_MAX = 2**64 - 1
 _FLOOD = 20  # requests in a strike
@@ -290,7 +290,6 @@ _REGISTRY: dict[str, tuple[Callable[..., Strike], int]] = {
 }
 
 NAMES = tuple(_REGISTRY)
-DESCRIPTIONS = {name: (attack.__doc__ or "").split("\n")[0] for name, (attack, _) in _REGISTRY.items()}
 
 # Seeds choose from this list: each behaviour alone, plus some combinations.  Runs with several members add `seize`.
 SWARM = (

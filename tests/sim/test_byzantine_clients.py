@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.sim.byzantine_clients import DESCRIPTIONS, NAMES, SWARM, parse
+from bft.sim.byzantine_clients import NAMES, SWARM, parse
 from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
@@ -81,8 +81,7 @@ def test_an_invalid_client_behaviour_is_rejected(text):
         parse(text)
 
 
-def test_every_client_behaviour_has_a_description():
-    assert all(DESCRIPTIONS[name] for name in NAMES)
+def test_every_client_behaviour_of_the_swarm_can_be_parsed():
     assert all(parse(text) for text in SWARM)
 
 

@@ -232,7 +232,6 @@ class Host:
         self.clock = self._new_clock()
         self._read_at_ns = self._monotonic_ns = -1  # in virtual time, and what the clock showed then
         self._frozen_ns: int | None = None  # in virtual time: when a pause interrupted the current round
-        self.was_interrupted = False  # any round of this process
         self._arrived_frozen: set[SimulatedTransport] = set()  # the connections with frames from during that pause
         self.dated_ns = 0  # monotonic: the date that the process gave its latest event, or a later read of a frame
         self._checks: ProcessObserver | None = None
@@ -431,7 +430,6 @@ class Host:
         """
         if inside_round and self.is_serving and self._frozen_ns is None and not self.paused:
             self._frozen_ns = self._now_ns
-            self.was_interrupted = True
             self._arrived_frozen.clear()
         self.paused = self.is_serving
 

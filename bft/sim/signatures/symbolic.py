@@ -12,7 +12,6 @@ from bft.common.codec.frames import frame_type
 from bft.common.net.remote import Remote
 from bft.consensus.effects import Record
 from bft.errors import ApplicationError, InvalidMessage
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.execution.governance.ports import CertifiedClient, RevokedCertificates
 from bft.protocol.messagepack import pack_strict
 from bft.protocol.messages import (
@@ -46,7 +45,6 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.protocol.quorum import Quorums
-from bft.protocol.rules.limits import VALID_NS_MAX
 from bft.protocol.rules.refusals import RefusalKind
 from bft.replica.rounds.ports import Opener
 from bft_crypto.certificates import Role, Subject
@@ -302,20 +300,6 @@ def symbolic_revocations(number: int, clients: Iterable[ClientKey], member: str 
 def symbolic_approval(digest: Digest, member: str = OWNER, *, begun: Seq = 0) -> bytes:
     """Return the member's administrator signature on a proposal's digest, for the epoch that began at `begun`."""
     return tagged(b"bft-testing-approval", digest, begun.to_bytes(8, "big"), member.encode())
-
-
-def symbolic_proposal(
-    kind: CommandKind,
-    command: bytes,
-    member: str = OWNER,
-    *,
-    since_ns: int = 0,
-    valid_ns: int = VALID_NS_MAX,
-    begun: Seq = 0,
-) -> bytes:
-    """Return the operation with which `member` proposes a command.  `since_ns` must increase with each proposal."""
-    proposal = PendingCommand(member, since_ns, since_ns + valid_ns, kind, command)
-    return encode_decision(*proposal.proposing(symbolic_approval(proposal.digest, member, begun=begun)))
 
 
 def symbolic_change(begun: Seq = 0) -> bytes:

@@ -8,8 +8,8 @@ from bft.consensus.events import ClientRequest
 from bft.execution.governance.pending_commands import CommandKind
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
-from bft.sim.signatures.symbolic import symbolic_proposal
 from tests.consensus.paper.stage import TENANT, Stage, left, rejections, sent
+from tests.helpers.symbolic_proposals import symbolic_proposal
 from tests.unit.consensus.requests import operation, register
 from tests.unit.consensus.tenants import ask, commit
 

@@ -17,8 +17,9 @@ from bft.execution.governance.pending_commands import CommandKind
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.protocol.rejections import Rejection
-from bft.sim.signatures.symbolic import symbolic_certificate, symbolic_name, symbolic_proposal
+from bft.sim.signatures.symbolic import symbolic_certificate, symbolic_name
 from tests.consensus.paper.stage import CLIENT, TENANT, Stage, left, rejections, sent
+from tests.helpers.symbolic_proposals import symbolic_proposal
 from tests.unit.consensus.requests import SESSION, operation, outcomes, register
 from tests.unit.consensus.tenants import EXPENSIVE, ask, commit, key_of, proposed, request_of, with_tenants
 

@@ -9,8 +9,9 @@ from bft.protocol.messages import (
     Request,
     RequestKind,
 )
-from bft.sim.signatures.symbolic import symbolic_change, symbolic_proposal
+from bft.sim.signatures.symbolic import symbolic_change
 from tests.consensus.paper.stage import Stage
+from tests.helpers.symbolic_proposals import symbolic_proposal
 from tests.unit.consensus.requests import operation
 
 EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000

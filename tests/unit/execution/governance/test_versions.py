@@ -28,9 +28,9 @@ from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
 from bft.protocol.rules.versions import NEWEST, OLDEST, RULES
 from bft.service import Context, StateMachine
-from bft.sim.signatures.symbolic import symbolic_proposal
 from tests.consensus.paper.stage import TENANT, Stage, rejections, sent
 from tests.helpers.checkpoints import blocks_at, restored_blocks
+from tests.helpers.symbolic_proposals import symbolic_proposal
 from tests.unit.consensus.requests import SESSION, operation, outcomes, register
 from tests.unit.execution.governance.consortium import code
 

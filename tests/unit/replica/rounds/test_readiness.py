@@ -9,7 +9,8 @@ from bft.execution.governance.roll_call import ready_statement
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND, Thresholds
 from bft.protocol.rules.limits import VALID_NS_MAX
-from bft.sim.signatures.symbolic import symbolic_change, symbolic_proposal, symbolic_replica
+from bft.sim.signatures.symbolic import symbolic_change, symbolic_replica
+from tests.helpers.symbolic_proposals import symbolic_proposal
 from tests.unit.replica.rounds.machine import Machine
 
 REPEAT_NS = Thresholds().roll_call_repeat_ns

@@ -42,13 +42,13 @@ def print_json(document: Any) -> None:
     current_invocation().documents.append(document)
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str | None = None) -> "Table":
+def table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> "Table":
     """Build a table.  A column whose heading ends in `#` is right-aligned."""
     from rich import box
     from rich.table import Table
     from rich.text import Text
 
-    made = Table(title=title, box=box.SIMPLE_HEAD, title_justify="left", pad_edge=False)
+    made = Table(box=box.SIMPLE_HEAD, pad_edge=False)
     for column in columns:
         made.add_column(column.removesuffix("#"), justify="right" if column.endswith("#") else "left", overflow="fold")
     for row in rows:
@@ -56,12 +56,12 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str |
     return made
 
 
-def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str | None = None) -> None:
+def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     """Print a table.  It is as wide as its content, up to the width of the terminal."""
     from rich.console import Console
 
     console = Console(highlight=False, width=None if sys.stdout.isatty() else 160)
-    console.print(table(columns, rows, title=title))
+    console.print(table(columns, rows))
 
 
 def short(digest: str | None) -> str:

@@ -5,7 +5,7 @@ except `bft.service`.  It never imports the SDK.
 """
 
 import bft.replica.logs  # noqa: F401 (imported first, because it controls what structlog loads)
-from bft.replica.node import Node, ReplicaFactory, StateFactory
+from bft.replica.node import Node
 from bft.replica.run import run
 
-__all__ = ["Node", "ReplicaFactory", "StateFactory", "run"]
+__all__ = ["Node", "run"]

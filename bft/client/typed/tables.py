@@ -11,7 +11,6 @@ from msgspec import Struct
 
 from bft.client._result import Read
 from bft.client.typed.table_limit import bounded
-from bft.common.config import ClusterConfig
 from bft.errors import ApplicationError
 from bft.protocol.rules.refusals import RefusalKind, TypedRefusal
 from bft.protocol.values.call_encoding import encode_call
@@ -49,9 +48,6 @@ class TablePage(Struct, frozen=True):
 
 class _Client(Protocol):
     """The part of `Client` that is needed here."""
-
-    @property
-    def cluster(self) -> ClusterConfig: ...
 
     async def query(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Read: ...
 

@@ -23,7 +23,6 @@ class PendingCommands:
     """
 
     def __init__(self, state: GovernedState) -> None:
-        self._state = state
         self._records = state.records
         self._held: dict[Digest, PendingCommand] = {}
         self.waiting: Final[dict[Digest, PendingCommand]] = {}  # those with a roll call and without an outcome

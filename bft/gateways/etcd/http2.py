@@ -110,9 +110,9 @@ class Http2Stream:
         if session is not None:
             session.send_response(self._id, headers, end_stream=is_last)
 
-    def send_data(self, data: bytes, *, is_last: bool = False) -> None:
+    def send_data(self, data: bytes) -> None:
         self.hold.add(len(data))
-        self._queue(data, is_last=is_last)
+        self._queue(data, is_last=False)
 
     def _queue(self, data: bytes, *, is_last: bool) -> None:
         session = self._connection.sending(self._id)

@@ -1,7 +1,8 @@
-"""However many clients are Byzantine, correct clients are served and a correct primary is not deposed."""
+"""However many clients are Byzantine, correct clients are served and a correct primary does not time out."""
 
 import pytest
 
+from bft.consensus.effects import ViewChangeCause
 from bft.sim.byzantine_clients import NAMES, SWARM, parse
 from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND
@@ -36,12 +37,14 @@ def test_a_request_flood_delays_correct_clients_only_by_a_bounded_time(behaviour
     """Twelve clients send about five times what the cluster can order with one single-request batch at a time.
 
     This test found that four clients could fill the request table, which was served in arrival order. Correct clients
-    waited for seconds or were rejected, and the backups deposed a correct primary.
+    waited for seconds or were rejected, and a correct primary timed out. The flood may end its term early, because the
+    clients really wait longer than before, but the checker holds that to the ration.
     """
     flooded = scenario(
         fault_phase_ns=SECOND, requests=4, batch_requests_max=1, pipeline_depth=1, byzantine_clients=(behaviour,) * 12
     )
-    assert flooded.view_changes == 0
+    for timeout in (ViewChangeCause.REQUEST_TIMEOUT, ViewChangeCause.NEW_VIEW_TIMEOUT):
+        assert f"view change: {timeout}" not in flooded.coverage
     assert flooded.accepted == 12
     # Each client has a turn every 18 batches of about 6 ms: 12 hostile clients, 3 correct ones, 3 relaying backups.
     assert max(flooded.latencies_ns) < 3 * 18 * 6_000_000

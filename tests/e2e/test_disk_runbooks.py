@@ -55,7 +55,7 @@ def test_two_surviving_replicas_suffice_to_restore_every_acknowledged_write(page
         "north$ bft ca revoke north alice\n"
         "north$ bft kv put north/last word --receipt last.receipt --cluster north\n"
         "north$ bft backup north --out own.backup\n"
-        "...the right to read all keys; backing up from north/replica-1...\n"
+        "...the right to read all keys; backing up from the files of replica 1...\n"
     )
     for member in ("east", "west"):
         page.run(f"{member}$ bft cluster down {member} --grace 0\n")

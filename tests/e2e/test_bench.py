@@ -298,6 +298,14 @@ def test_the_leader_of_either_system_can_be_taken_down_and_brought_back(
     assert document["figures"]["faults"][0]["end_s"] is not None
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("system", ["pbft", pytest.param("etcd", marks=pytest.mark.needs("etcd"))])
+def test_the_keys_are_read_back_from_the_others_if_the_leader_stays_down(tmp_path: Path, system: str) -> None:
+    load = ("--rate", "50", "--duration", "4")
+    document = run(tmp_path / "out", "--system", system, *load, "--behaviour", "primary=crash@0.5s")
+    assert "could not be read back" not in json.dumps(document["checks"])
+
+
 @pytest.fixture
 def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackHosts]:
     with loopback_hosts(tmp_path / "hosts") as hosts:

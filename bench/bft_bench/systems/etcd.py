@@ -34,7 +34,7 @@ from bft.ops.machines import launcher
 from bft_bench.documents import RecordedOptions
 from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import CLIENTS, links_to
-from bft_bench.faults import CRASH, Fault
+from bft_bench.faults import CRASH, PRIMARY, Fault
 from bft_bench.helper import BFT, ProcessFailed, output_of, spawn
 from bft_bench.options import BenchOptions
 from bft_bench.systems.base import POLL_S, WAIT_MAX_S, ManagedSystem, System
@@ -141,8 +141,8 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         return self._session_at(self._member(client))
 
     def unmeasured_session(self) -> contextlib.AbstractAsyncContextManager["GrpcSession"]:
-        faulty = {fault.replica for fault in self.options.faults}
-        return self.session(1 if 0 in faulty else 0)
+        is_leader_faulty = any(fault.replica in (0, PRIMARY) for fault in self.options.faults)
+        return self.session(1 if is_leader_faulty else 0)
 
     async def begin(self, fault: Fault) -> None:
         server = self._servers[self._member(fault.replica)]

@@ -90,6 +90,7 @@ golden: $(READY) ## Record the missing golden files of this version; ARGS=--over
 drawings: $(READY) ## Draw the manual's diagrams of messages again, from runs of the simulator
 	@$(ONE_PUT) --draw docs/drawings/normal-case.svg
 	@$(ONE_PUT) --behaviour 0=silent --draw docs/drawings/view-change.svg
+	@$(ONE_PUT) --behaviour 0=equivocate --draw docs/drawings/equivocation.svg
 	@mkdir -p build && sed -n '/^```python$$/,/^```$$/{//!p}' docs/reference/attack-it.md > build/liars.py
 	@PYTHONPATH=build $(ONE_PUT) --behaviour 0=liars:TwoFaced --draw docs/drawings/two-faced.svg
 

@@ -11,6 +11,8 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +62,16 @@ RETURN = "return ctx.offset"
 SAVED_AT = 1_700_000_000  # every save has this time, so Python would take any byte code of the same size for current
 
 
+def has_ended(group: int) -> bool:
+    """Whether every thread of a process group has exited.  Nothing may reap an orphan in a container."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # it has gone
+            state, _parent, found = (process / "stat").read_text().rpartition(")")[2].split()[:3]
+            if int(found) == group and (state != "Z" or len(list((process / "task").iterdir())) > 1):
+                return False
+    return True
+
+
 class Author:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -78,16 +90,19 @@ class Author:
         self.kill()
         with (self.folder / "terminal").open("w") as out:
             process = subprocess.Popen(
-                [*self.command, *options], cwd=self.folder, env=ENVIRONMENT, stdout=out, stderr=out
+                [*self.command, *options], cwd=self.folder, env=ENVIRONMENT, stdout=out, stderr=out, process_group=0
             )
         self.processes.append(process)
         wait_until(lambda: until in self.shown or process.poll() is not None)
         assert until in self.shown
 
     def kill(self) -> None:
-        for process in self.processes:
+        """Kill the command, and wait for its children too, which hold the lock and the ports a little longer."""
+        while self.processes:
+            process = self.processes.pop()
             process.kill()
             process.wait()
+            wait_until(partial(has_ended, process.pid))
 
     def save(self, source: str, name: str = "notes.py") -> str:
         """Save a file as an editor does, and return what the terminal shows for it."""

@@ -51,3 +51,10 @@ def test_a_short_run_tells_the_search_whether_a_delay_is_tolerated(delay_ms, is_
 @pytest.mark.slow
 def test_callers_that_rest_on_a_lan_count_as_much_as_callers_that_do_not():
     assert measure(Attack(4), "lan", seconds=15).share == pytest.approx(1, rel=0.05)
+
+
+@pytest.mark.slow
+def test_view_changes_that_a_liar_forces_beyond_the_ration_leave_no_debt():
+    """The checker once counted them all, and took the complaint about the slow primary at 43 s for a violation."""
+    attack = Attack(7, ((1, "strategy(ms=1200)"),), accomplices=((6, "strategy(usurp=1)"),))
+    assert measure(attack, "wan", seconds=45).replaced_s is not None

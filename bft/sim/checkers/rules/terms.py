@@ -19,7 +19,7 @@ class TermRules(Rules):
         super().__init__(known, facts)
         self._requests = requests
         self._view = known.view
-        self._changes_ns: list[int] = []  # when the process left each view
+        self._changes_ns: list[int] = []  # when the process left each view that the ration has paid for
         self._lengths_ns = deque([0] * (known.f + 1), maxlen=known.f + 1)  # of the last terms, idle time included
         self._has_begun = known.is_active
         self._round_ns = known.now_ns  # the core's time lies between this and `known.now_ns`
@@ -116,7 +116,8 @@ class TermRules(Rules):
         view = (record.view_change if isinstance(record, fx.LeftView) else record.new_view).message.view
         if view != self._view:
             self._view = view
-            self._changes_ns.append(self._round_ns)
+            if self.is_within_ration:  # otherwise something else has forced it, which leaves no debt
+                self._changes_ns.append(self._round_ns)
             self._price_max_ns = 5 * (known.f + 1) * self._requests.timeout_max_ns  # they may be about to double
             if self._has_begun:
                 self._lengths_ns.append(known.now_ns - self._since_ns)

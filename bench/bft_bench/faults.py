@@ -91,10 +91,13 @@ def in_words(text: str) -> str:
     if text == NONE:
         return "no fault"
     found = re.fullmatch(r"(\d+)=(\w+)(?:\(([\w=.,]*)\))?", text)
-    if found is None or found[2] not in BY_NAME:
+    if found is None:
         return text
-    settings = dict(re.findall(r"(\w+)=([^,]+)", found[3] or ""))
-    return f"replica {found[1]} {BY_NAME[found[2]].in_words(settings)}"
+    replica, name, listed = found.groups("")
+    if name not in BY_NAME:
+        return text
+    settings = dict(re.findall(r"(\w+)=([^,]+)", listed))
+    return f"replica {replica} {BY_NAME[name].in_words(settings)}"
 
 
 def _seconds(text: str) -> float:

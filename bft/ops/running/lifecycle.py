@@ -136,7 +136,7 @@ def _report_releases(started: Sequence[Observation], report: Report, *, is_behin
 def no_progress(cluster: ClusterDirectory, verdict: Verdict, timeout_s: float) -> NotReady:
     """Return the error for a cluster whose replicas have all started, but which does not work."""
     return NotReady(
-        f"all replicas answer, but after {timeout_s:g} s the cluster {verdict.summary}; "
+        f"the replicas answer, but after {timeout_s:g} s the cluster {verdict.summary}; "
         f"run `bft doctor {quote(str(cluster.directory))}` for details",
         log_tail=(),
     )

@@ -48,7 +48,8 @@ class Units:
         self._directory: Final = quote(str(cluster.directory))
         self._units: Final = units_of(cluster.directory, cluster.config)
         self._verified: Final[set[int]] = set()
-        self._spare = 0  # how many more hosts may fail before the command does
+        self._spare = 0  # how many hosts may fail before the command does
+        self._left_out: Final[set[int]] = set()
 
     def _unit(self, replica: int) -> Unit:
         if replica not in self._verified:
@@ -79,10 +80,10 @@ class Units:
         outcomes = {replica: result.exception() for replica, result in results.items()}
         errors = {replica: error for replica, error in outcomes.items() if error is not None}
         for replica, error in errors.items():
-            if len(errors) > self._spare or not isinstance(error, BftError):
+            if len(self._left_out) + len(errors) > self._spare or not isinstance(error, BftError):
                 raise error
             self._report(f"warning: leaving out replica {replica}, which counts as faulty: {error}")
-        self._spare -= len(errors)
+        self._left_out.update(errors)
         return [replica for replica in replicas if replica not in errors]
 
     # --- the rolling restart
@@ -191,7 +192,7 @@ class Units:
             if verdict.progress:
                 require_execution(self._cluster, timeout_s=timeout_s, report=self._report)
                 return verdict
-            if len(replicas) < len(observations):  # the others may be down
+            if len(replicas) + len(self._left_out) < len(observations):  # the others may be down
                 return None
             if time.monotonic() > deadline:
                 raise no_progress(self._cluster, verdict, timeout_s)

@@ -17,7 +17,7 @@ from bft.ops.machines import hosts, ssh
 from bft.ops.progress import ignore
 from bft.ops.restore.backup import back_up_from_disks
 from bft.ops.restore.from_hosts import download_journal
-from bft.ops.running.lifecycle import bring_up
+from bft.ops.running.lifecycle import NotReady, bring_up
 from bft.ops.running.units import Units
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import judge_with_markers
@@ -149,6 +149,16 @@ def test_an_override_leaves_out_no_more_than_f_hosts_in_all_its_steps(answer, cl
     answer('case "$host $command" in c*accept-results*) echo refused; exit 1; esac', STOPPED, login=B_IS_DOWN)
     with pytest.raises(EnvironmentFailure, match="on c: refused"):
         Units(cluster).stop_for_new_code(None, overriding=True, accepting=True)
+
+
+def test_an_override_without_one_host_fails_if_the_others_make_no_progress(answer, cluster, monkeypatch):
+    answer(STOPPED, login=B_IS_DOWN)
+    units = Units(cluster)
+    stopped = units.stop_for_new_code(None, overriding=True)
+    stuck = [up(0), down(1), up(2, active=False, view=1), up(3, active=False, view=1)]
+    monkeypatch.setattr("bft.ops.running.units.observe", lambda *_, **__: stuck)
+    with pytest.raises(NotReady, match="progress"):
+        units.bring_up(stopped, timeout_s=0)
 
 
 def test_a_journal_of_many_short_segments_is_downloaded(answer, cluster, tmp_path):

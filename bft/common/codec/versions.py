@@ -14,7 +14,7 @@ from typing import Final
 from bft.common.codec.wire import MessageType
 
 FIRST_WIRE_VERSION: Final = 10  # no longer negotiated, but still in the header of each type that release 0.1 had
-WIRE_VERSIONS: Final = (14, 13, 12)  # newest first; 14 is unreleased, the others came with 0.4.0 and 0.3.0
+WIRE_VERSIONS: Final = (14, 13, 12)  # newest first; they came with 0.5.0, 0.4.0 and 0.3.0
 DECLINES_SINCE: Final = 14  # an older client would report a replica that declines a fast read as a liar
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 

@@ -48,7 +48,7 @@ RULES: Final = MappingProxyType(
     {
         3: _VERSION_3,  # released with 0.3.0
         4: _VERSION_4,  # released with 0.4.0
-        5: _VERSION_5,  # not released yet
+        5: _VERSION_5,  # released with 0.5.0
     }
 )
 OLDEST: Final = min(RULES)  # the earlier versions are retired

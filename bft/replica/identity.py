@@ -15,6 +15,7 @@ from bft.common.codec import alpn_protocols
 from bft.common.config import ClusterConfig, ReplicaConfig, read_file
 from bft.common.net.watched_files import WatchedFiles
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure
+from bft.replica.storage.files import create_in_memory
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, InvalidCertificate, Role, verify_issued
 from bft_crypto.keys import InvalidKey, PrivateKey
@@ -141,7 +142,7 @@ def _load_inherited(config: ReplicaConfig, inherited: IdentityFiles) -> _Loaded:
     with ExitStack() as stack:
         paths = []
         for content in inherited:
-            descriptor = os.memfd_create("identity")
+            descriptor = create_in_memory("identity")
             stack.callback(os.close, descriptor)
             os.fchmod(descriptor, 0o600)
             os.write(descriptor, content)

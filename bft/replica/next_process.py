@@ -20,6 +20,7 @@ from bft.errors import EnvironmentFailure
 from bft.replica.identity import IdentityFiles
 from bft.replica.rounds.rounds import PausedRounds
 from bft.replica.storage.directory import DirectoryLock
+from bft.replica.storage.files import create_in_memory
 
 # Its value is bft's version, followed by the descriptors of the memory file, the lock and `_PORTS`.  A later version
 # of bft may have been installed in the meantime, which only closes the descriptors.
@@ -68,7 +69,7 @@ class Invocation:
 
 
 def _send(handover: Handover) -> str:
-    memory = os.memfd_create("handover")
+    memory = create_in_memory("handover")
     with os.fdopen(memory, "wb", closefd=False) as file:
         pickle.dump((handover.config, handover.installed, handover.identity, handover.paused), file)
         file.seek(0)

@@ -1,8 +1,9 @@
-"""The file system calls used by the WAL, each documented with its durability guarantee.
+"""The file system calls of the WAL and a few others, each documented with its durability guarantee.
 
 Tests replace these functions with a simulated disk that loses everything that was not synced.
 """
 
+import errno
 import os
 import sys
 from pathlib import Path
@@ -11,6 +12,13 @@ from pathlib import Path
 def create(path: Path) -> int:
     """Create an empty file and open it for writing.  Its name is durable after `sync_directory`."""
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+
+
+def create_in_memory(label: str) -> int:
+    """Open an empty file that never reaches a disk.  Raises OSError on any system but Linux."""
+    if sys.platform != "linux":
+        raise OSError(errno.ENOSYS, "a file in memory requires Linux")
+    return os.memfd_create(label)
 
 
 def open_to_write(path: Path) -> int:

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import pytest
@@ -68,7 +69,9 @@ class Network:
         self._running: dict[int, subprocess.Popen[bytes]] = {}
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "BFT_"))}
         path = os.pathsep.join([str(folder / "bin"), str(Path(sys.executable).parent), os.environ["PATH"]])
-        self.environment = inherited | {"PATH": path, "LC_ALL": "C.UTF-8"}
+        # Ansible would otherwise reuse its connection to the same address in the previous network, and time out.
+        sockets = stack.enter_context(TemporaryDirectory())  # not in `folder`, which is too long for a socket's path
+        self.environment = inherited | {"PATH": path, "LC_ALL": "C.UTF-8", "ANSIBLE_SSH_CONTROL_PATH_DIR": sockets}
         self.home.mkdir(parents=True)
         (self.home / "deploy").symlink_to(ROOT / "deploy")
         offer_wheels((ROOT / "deploy" / "requirements.lock").read_text())

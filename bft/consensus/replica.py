@@ -1090,6 +1090,7 @@ class Replica:
         if soon_ns < self._status_due_ns and self._is_waiting():
             self._status_due_ns = soon_ns
         self._deadlines.arm(
+            self._context.now_ns,
             request_ns=self._suspicion.request_due_ns,
             new_view_ns=self._suspicion.new_view_due_ns,
             status_ns=self._status_due_ns,

@@ -40,6 +40,7 @@ class Deadlines:
 
     def arm(
         self,
+        now_ns: int,
         *,
         request_ns: int | None,
         new_view_ns: int | None,
@@ -53,7 +54,10 @@ class Deadlines:
         deferred_ns: int | None,
         term_ns: int | None,
     ) -> None:
-        """Set the deadline of every timer.  Pass None to disarm a timer."""
+        """Set the deadline of every timer.  Pass None to disarm a timer.
+
+        A deadline that has already passed when it is set is due from now.  Otherwise it would look like a pause.
+        """
         self._at = (
             request_ns,
             new_view_ns,
@@ -67,7 +71,11 @@ class Deadlines:
             deferred_ns,
             term_ns,
         )
-        self.earliest_ns = earliest(self._at)
+        due_ns = earliest(self._at)
+        if due_ns is not None and due_ns < now_ns:
+            overdue_since_ns = now_ns if self.earliest_ns is None else min(self.earliest_ns, now_ns)
+            due_ns = max(due_ns, overdue_since_ns)
+        self.earliest_ns = due_ns
 
     def due(self, timer: TimerKind, now_ns: int) -> bool:
         at_ns = self._at[timer]

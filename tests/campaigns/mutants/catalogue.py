@@ -2022,6 +2022,12 @@ MUTANTS = (
         "return not self.is_spent",
     ),
     Mutant("bound: the grace after a pause is repeated", _REQUEST_TIMERS, " and not timer.was_paused:", ":"),
+    Mutant(
+        "bound: a deadline that is set in the past counts as a pause",
+        "bft/consensus/timers.py",
+        "due_ns = max(due_ns, overdue_since_ns)",
+        "pass",
+    ),
     Mutant("bound: timeouts never shrink", _SUSPICION, "max(0, self._doublings - 1)", "self._doublings"),
     Mutant("bound: timeouts shrink while requests wait long", _SUSPICION, " or self._has_waited(part=4):", ":"),
     Mutant(

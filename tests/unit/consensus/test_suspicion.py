@@ -292,6 +292,20 @@ def test_a_pause_extends_a_request_deadline_only_once(backup: Stage) -> None:
     assert views == [[], [1]]
 
 
+def test_a_deadline_that_passed_during_a_recovery_is_not_taken_for_a_pause() -> None:
+    """The wait for an absent primary ended during the recovery, which delayed the timeout (seed 33, five replicas)."""
+    stage = Stage(n=4, me=3)
+    for peer in (0, 1, 2):
+        stage.receive(peer, stage.view_change(peer, view=1))
+    stage.restart(nonce=7)
+    for peer in (0, 1, 2):
+        stage.receive(peer, stage.view_change(peer, view=1))
+    stage.wait(10 * SECOND)
+    for peer in (0, 1, 2):
+        stage.receive(peer, ReplyStable(7, 1, CheckpointCertificate(()), (), ()))
+    assert left(stage.wait(stage.parameters.view_change_timeout_ns)) == [2]
+
+
 def test_no_request_times_out_during_a_view_change(backup: Stage) -> None:
     """Otherwise a backup that left the view alone would run further and further ahead of its peers."""
     backup.step(ClientRequest(operation(1), TENANT))

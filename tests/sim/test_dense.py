@@ -152,6 +152,12 @@ def test_a_lost_vote_for_a_saved_checkpoint_does_not_indicate_amnesia():
     simulate(options)
 
 
+def test_the_checker_expects_no_checkpoint_vote_for_a_fetched_state_that_was_handed_over_unsaved():
+    options = draw_dense(3516, 7)
+    assert options.typed
+    simulate(options)
+
+
 def test_two_concurrent_roll_calls_keep_every_table_within_its_bound():
     options = replace(draw_dense(2796, 7), handovers=0)
     assert options.changes == 2

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from bft.consensus import effects as fx
-from bft.consensus.events import ReleaseCheckpoint, SnapshotSaved
+from bft.consensus.events import ReleaseCheckpoint, SnapshotSaved, Start
 from bft.protocol.messages import Checkpoint, Digest, ReplicaId, Reply, Seq, StableCheckpoint
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge, committed_in
@@ -116,6 +116,13 @@ class CheckpointRules(Rules):
         if not progress.nodes_wanted and progress.seq > self.known.executed:
             self._gap = max(self._gap, progress.seq)
             self._saved = 0
+
+    @when(Moment.EVENT, Start)
+    def _note_inherited_state(self, _: Start) -> None:
+        """A handover may pass on a state that the previous process has fetched, and that is not on disk yet."""
+        seq = min(self.known.executed, self.known.stable)
+        if not self._can_restore(seq):
+            self._gap = max(self._gap, seq)
 
     @when(Moment.ROUND)
     def check_due_checkpoints(self) -> None:

@@ -56,7 +56,8 @@ class Deadlines:
     ) -> None:
         """Set the deadline of every timer.  Pass None to disarm a timer.
 
-        A deadline that has already passed when it is set is due from now.  Otherwise it would look like a pause.
+        A deadline that lies in the past when it is set becomes due now, because the replica treats a long overdue
+        timer as a sign that its process was paused.  A timer that was already overdue stays overdue.
         """
         self._at = (
             request_ns,

@@ -16,6 +16,7 @@ import pytest
 import bft
 import bft_crypto
 from bft.execution.governance.versions import Versions
+from bft.protocol.parameters import SECOND
 from bft.protocol.rules.versions import NEWEST
 from bft.replica import Node
 from bft.replica.monitoring.spare_time import SpareTime
@@ -27,7 +28,7 @@ pytestmark = pytest.mark.essential
 
 RECORDED = {"lone put": 7490, "put in a bundle": 175, "typed call in a bundle": 310}
 BUNDLE = 100
-_SLOWDOWN = 100  # slows the replicas' clock, so that a slow machine neither ends turns early nor fires timers
+_SLOWDOWN = 100  # slows the clocks, so that a slow machine does not end turns early, fire timers or split a bundle
 _PACKAGES = (*bft.__path__, *bft_crypto.__path__)
 
 
@@ -74,7 +75,6 @@ async def test_the_python_call_count_is_within_ten_percent_of_the_baseline(case:
     monkeypatch.setattr("bft.replica.node.time", clock)
     monkeypatch.setattr("bft.common.net.schedule.time", clock)
     monkeypatch.setattr(SpareTime, "expected_ns", lambda _: sys.maxsize)  # no thread decides how rounds interleave
-    monkeypatch.setattr("bft.client.protocol.congestion._TARGET_S", _SLOWDOWN)  # a slow answer splits no bundle
     is_typed = case.startswith("typed")
     service = f"{__name__}:Counter" if is_typed else KEY_VALUE
     make_cluster(tmp_path, service=service, versions=Versions(NEWEST, 1), **PATIENT)
@@ -89,5 +89,7 @@ async def test_the_python_call_count_is_within_ten_percent_of_the_baseline(case:
         await until(lambda: all(node.executor.last_executed and not node.why_not_ready() for node in nodes))
         began_ns = monotonic_ns()
         clock.monotonic_ns = lambda: began_ns + (monotonic_ns() - began_ns) // _SLOWDOWN
-        calls = await fewest_calls(act, nodes) / len(names)
+        with monkeypatch.context() as while_counting:  # the client and the connections use the event loop's clock
+            while_counting.setattr(asyncio.get_running_loop(), "time", lambda: clock.monotonic_ns() / SECOND)
+            calls = await fewest_calls(act, nodes) / len(names)
     assert calls == pytest.approx(RECORDED[case], rel=0.1)

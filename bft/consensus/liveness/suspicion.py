@@ -93,10 +93,14 @@ class Suspicion:
         return part * at_primary_ns >= self.request_timeout_ns or self._pending.timers.has_waited(part=part)
 
     def on_pause(self, overdue_ns: int) -> None:
-        """Extend each timer, at most once, after the process was paused (for example by SIGSTOP or a suspend)."""
+        """Extend each timer, at most once, after the process was paused (for example by SIGSTOP or a suspend).
+
+        The NEW-VIEW timer may have been started after the pause, so it never gets more than a whole timeout from now.
+        """
         self._pending.timers.on_pause()
         if self._new_view_due_ns is not None and not self._was_paused:
-            self._new_view_due_ns += overdue_ns
+            latest_ns = self._context.now_ns + self.view_change_timeout_ns
+            self._new_view_due_ns = min(self._new_view_due_ns + overdue_ns, latest_ns)
             self._was_paused = True
 
     # --- the timers

@@ -2028,6 +2028,12 @@ MUTANTS = (
         "due_ns = max(due_ns, overdue_since_ns)",
         "pass",
     ),
+    Mutant(
+        "bound: a pause extends a timer that starts after it",
+        _SUSPICION,
+        "min(self._new_view_due_ns + overdue_ns, latest_ns)",
+        "self._new_view_due_ns + overdue_ns",
+    ),
     Mutant("bound: timeouts never shrink", _SUSPICION, "max(0, self._doublings - 1)", "self._doublings"),
     Mutant("bound: timeouts shrink while requests wait long", _SUSPICION, " or self._has_waited(part=4):", ":"),
     Mutant(

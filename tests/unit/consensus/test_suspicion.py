@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from bft.consensus.effects import ViewChangeCause
-from bft.consensus.events import ClientRequest, Instant, Tick
+from bft.consensus.events import ClientRequest, Instant, Received, Tick
 from bft.protocol.messages import (
     Batch,
     CheckpointCertificate,
@@ -303,6 +303,25 @@ def test_a_deadline_that_passed_during_a_recovery_is_not_taken_for_a_pause() -> 
     stage.wait(10 * SECOND)
     for peer in (0, 1, 2):
         stage.receive(peer, ReplyStable(7, 1, CheckpointCertificate(()), (), ()))
+    assert left(stage.wait(stage.parameters.view_change_timeout_ns)) == [2]
+
+
+def test_a_pause_does_not_count_towards_the_wait_for_a_new_view() -> None:
+    stage = Stage(n=4, me=3)
+    for peer in (0, 1, 2):
+        stage.receive(peer, stage.view_change(peer, view=1))
+    stage.now = Instant(stage.now.monotonic_ns + 60 * SECOND, stage.now.wall_ns + 60 * SECOND)
+    half_ns = stage.parameters.view_change_timeout_ns // 2
+    assert [left(stage.wait(half_ns)) for _ in range(2)] == [[], [2]]
+
+
+def test_a_pause_does_not_extend_a_wait_that_begins_after_it() -> None:
+    """A replica that read the VIEW-CHANGEs after a pause of an hour gave a silent new primary another hour."""
+    stage = Stage(n=4, me=3)
+    stage.now = Instant(stage.now.monotonic_ns + 60 * SECOND, stage.now.wall_ns + 60 * SECOND)
+    for peer in (0, 1, 2):
+        stage.replica.absorb(Received(peer, stage.view_change(peer, view=1)), stage.now)
+    stage.replica.settle(stage.now)
     assert left(stage.wait(stage.parameters.view_change_timeout_ns)) == [2]
 
 

@@ -14,7 +14,8 @@ export PYTHONDONTWRITEBYTECODE :=
 BIN := .venv/bin
 PY := $(BIN)/python
 PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
-INSTALL_WITH_DOTS = $(PY) -m pip --disable-pip-version-check --no-input install --require-hashes --requirement $(1) | \
+# A lock file is complete, so pip must not resolve it again: see findings/pip-lock-without-extras.sh.
+INSTALL_WITH_DOTS = $(PY) -m pip --disable-pip-version-check --no-input install --no-deps --require-hashes --requirement $(1) | \
   while read -r word _; do if [ "$$word" = Collecting ]; then printf .; fi; done; echo
 INSTALLED := .venv/.installed
 READY := .venv/.ready
@@ -112,5 +113,5 @@ $(READY): $(LOCK) | $(INSTALLED)
 
 # A separate environment, so that no other target waits for Sphinx.
 .venv-docs/.deps: deploy/requirements-docs.lock | $(DOCS_BIN)/pip
-	@$(DOCS_BIN)/python -m pip --quiet --disable-pip-version-check --no-input install --no-compile --require-hashes --requirement $<
+	@$(DOCS_BIN)/python -m pip --quiet --disable-pip-version-check --no-input install --no-compile --no-deps --require-hashes --requirement $<
 	@touch $@

@@ -6,7 +6,7 @@ ARG PYTHON=python:3.11-slim-bookworm
 FROM ${PYTHON} AS build
 WORKDIR /opt/bft
 COPY deploy/requirements-image.lock deploy/
-RUN python3 -m venv .venv && .venv/bin/pip install --no-cache-dir --require-hashes --requirement deploy/requirements-image.lock
+RUN python3 -m venv .venv && .venv/bin/pip install --no-cache-dir --no-deps --require-hashes --requirement deploy/requirements-image.lock
 COPY . .
 RUN .venv/bin/pip install --no-cache-dir --no-deps --no-build-isolation .
 

@@ -177,7 +177,7 @@ $(OTHER)/bin/python:
 	@micromamba create --yes --quiet --prefix $(OTHER) --override-channels --channel conda-forge python=$(OTHER_PYTHON) pip
 
 $(OTHER)/.deps: deploy/requirements.lock | $(OTHER)/bin/python
-	@$(OTHER)/bin/python -m pip --quiet --disable-pip-version-check --no-input install --root-user-action=ignore --no-compile --require-hashes --requirement $<
+	@$(OTHER)/bin/python -m pip --quiet --disable-pip-version-check --no-input install --root-user-action=ignore --no-compile --no-deps --require-hashes --requirement $<
 	@touch $@
 
 $(WITNESS): | $(OTHER)/bin/python
@@ -214,7 +214,7 @@ $(GENERATOR)/.deps: | $(BIN)/pip
 
 $(OTHER)-tests/.deps: $(LOCK) | $(OTHER)/bin/python
 	@$(OTHER)/bin/python -m venv $(@D)
-	@$(@D)/bin/python $(INSTALL) --no-compile --require-hashes --requirement $<
+	@$(@D)/bin/python $(INSTALL) --no-compile --no-deps --require-hashes --requirement $<
 	@touch $@
 
 $(LOWEST)/.deps: pyproject.toml | $(BIN)/pip
@@ -225,5 +225,5 @@ $(LOWEST)/.deps: pyproject.toml | $(BIN)/pip
 
 # A separate environment, so that nothing else can come to depend on a web framework.
 .venv-web/.deps: deploy/requirements-web.lock | $(WEB_BIN)/pip
-	@$(WEB_BIN)/python $(INSTALL) --no-compile --require-hashes --requirement $<
+	@$(WEB_BIN)/python $(INSTALL) --no-compile --no-deps --require-hashes --requirement $<
 	@touch $@

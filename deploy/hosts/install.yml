@@ -53,7 +53,7 @@
               [ ! -e "$VENV/complete" ] || exit 0
               "$PYTHON" -m venv --clear "$VENV"
               install() { "$VENV/bin/pip" install --quiet --disable-pip-version-check --no-input "$@"; }
-              install --require-hashes --requirement requirements.lock
+              install --no-deps --require-hashes --requirement requirements.lock
               install --no-deps ./*.whl
               [ ! -s requirements.txt ] || install --constraint constraints.txt --requirement requirements.txt
               sync --file-system "$VENV"

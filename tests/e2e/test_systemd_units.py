@@ -160,7 +160,7 @@ def install(host: Host) -> None:
     host.run(f"""
         cd /srv/files
         python3 -m venv /opt/bft/current
-        /opt/bft/current/bin/pip install --quiet --require-hashes --requirement requirements.lock
+        /opt/bft/current/bin/pip install --quiet --no-deps --require-hashes --requirement requirements.lock
         /opt/bft/current/bin/pip install --quiet --no-deps *.whl
         for user in bft bft-etcd bft-http bft-archive bft-copy bft-backup; do useradd --system $user; done
         mkdir /var/lib/bft && mv replica-0 /var/lib/bft && chown -R bft: /var/lib/bft/replica-0

@@ -1,5 +1,6 @@
 """`make setup` after the dependencies changed."""
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -26,6 +27,21 @@ def test_the_demo_installs_no_development_tools():
     planned = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True)
     assert "requirements.lock" in planned
     assert "requirements-dev.lock" not in planned
+
+
+def test_every_installation_from_a_lock_file_skips_the_resolver():
+    """pip 23.0.1 ignores the pin of a package that another requires with an extra, once a newer version exists."""
+    root = Path(__file__).parents[2]
+    files = [
+        root / "Makefile",
+        root / "tests/campaigns.mk",
+        root / "deploy/Dockerfile",
+        root / "tests/upgrade/releases.py",
+    ]
+    files += [*root.glob("deploy/hosts/*.yml"), *root.glob("docs/*/*.md"), *root.glob("tests/e2e/*.py")]
+    lines = [line for file in files for line in file.read_text().splitlines() if "--require-hashes" in line]
+    assert lines
+    assert [line for line in lines if not re.search(r"--no-deps\W+--require-hashes", line)] == []
 
 
 def test_plain_make_lists_the_main_targets_first_without_repeating_them():

@@ -120,7 +120,7 @@ def _install(environment: Path, lock: IO[bytes]) -> None:
         unpack_old_sources(Path(source))
         run(sys.executable, "-I", "-m", "venv", environment)
         install = (environment / "bin" / "python", *_PIP_INSTALL)
-        run(*install, "--no-compile", "--require-hashes", "--requirement", Path(source, _LOCK))
+        run(*install, "--no-compile", "--no-deps", "--require-hashes", "--requirement", Path(source, _LOCK))
         run(*install, "--no-deps", "--no-build-isolation", source)
 
 

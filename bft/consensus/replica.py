@@ -1065,7 +1065,7 @@ class Replica:
         due_ns = self._deadlines.earliest_ns
         overdue_ns = 0 if due_ns is None else self._context.now_ns - due_ns
         if overdue_ns > 2 * self._context.parameters.status_interval_ns:
-            self._suspicion.on_pause(overdue_ns)
+            self._suspicion.on_pause()
             self._terms.excuse()
 
     def _restart_wait(self) -> None:
@@ -1112,14 +1112,15 @@ class Replica:
 
     def _on_tick(self, backlog_ns: int) -> None:
         now_ns = self._context.now_ns
-        if self._deadlines.due(TimerKind.REQUEST, now_ns):
+        self._suspicion.on_backlog(backlog_ns)
+        if self._suspicion.is_request_overdue:
             self._schedule_requests()  # drops the requests that no batch will execute
             # A replica that has restarted in a busy cluster may take a long time to get a few batches, and leaving the
             # view would isolate it for just as long.  Later on, a faulty primary may be the reason why it is behind.
             margin = 0 if self._recovery.is_returning else self._context.parameters.checkpoint_interval
             if self._catch_up.far_behind(self.last_executed, margin=margin):
                 self._restart_wait()
-        self._suspicion.on_tick(backlog_ns)
+        self._suspicion.on_tick()
         self._terms.on_tick(backlog_ns)
         self._leave_view_if_due()
         if self._deadlines.due(TimerKind.TRANSFER, now_ns):

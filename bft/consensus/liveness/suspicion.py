@@ -92,16 +92,20 @@ class Suspicion:
         at_primary_ns = self._pending.batcher.longest_wait_ns(self._context.now_ns)
         return part * at_primary_ns >= self.request_timeout_ns or self._pending.timers.has_waited(part=part)
 
-    def on_pause(self, overdue_ns: int) -> None:
+    def on_pause(self) -> None:
         """Extend each timer, at most once, after the process was paused (for example by SIGSTOP or a suspend).
 
-        The NEW-VIEW timer may have been started after the pause, so it never gets more than a whole timeout from now.
+        The replica gets a quarter of a timeout to read what arrived in the meantime.
         """
         self._pending.timers.on_pause()
-        if self._new_view_due_ns is not None and not self._was_paused:
-            latest_ns = self._context.now_ns + self.view_change_timeout_ns
-            self._new_view_due_ns = min(self._new_view_due_ns + overdue_ns, latest_ns)
+        grace_ns = self._context.now_ns + self.view_change_timeout_ns // 4
+        if self._new_view_due_ns is not None and self._new_view_due_ns < grace_ns and not self._was_paused:
+            self._new_view_due_ns = grace_ns
             self._was_paused = True
+
+    def on_backlog(self, backlog_ns: int) -> None:
+        """Note how far behind the replica is with reading.  Call this first in each tick."""
+        self._backlog_ns = backlog_ns
 
     # --- the timers
 
@@ -123,6 +127,11 @@ class Suspicion:
         """The deadline for executing the next request, or None if the replica is not waiting for a primary."""
         return self._once_read(self._pending.timers.due_ns) if self._current.active else None
 
+    @property
+    def is_request_overdue(self) -> bool:
+        due_ns = self.request_due_ns
+        return due_ns is not None and due_ns <= self._context.now_ns
+
     def _once_read(self, due_ns: int | None) -> int | None:
         """Extend a deadline by the backlog, so that it expires only once everything received by then has been read."""
         return None if due_ns is None or self._context.recovering else due_ns + self._backlog_ns
@@ -139,14 +148,11 @@ class Suspicion:
         if self._stuck_since_ns is not None and now_ns >= self._stuck_since_ns + self.request_timeout_ns:
             self.timed_out = ViewChangeCause.EMPTY_BATCH_TIMEOUT
 
-    def on_tick(self, backlog_ns: int) -> None:
+    def on_tick(self) -> None:
         """Check both timeouts, and set ``timed_out`` if one of them has expired."""
-        now_ns = self._context.now_ns
-        self._backlog_ns = backlog_ns
         self._shrink_timeouts()
-        request_due_ns = self.request_due_ns
         new_view_due_ns = self.new_view_due_ns
-        if request_due_ns is not None and request_due_ns <= now_ns:
+        if self.is_request_overdue:
             self.timed_out = ViewChangeCause.REQUEST_TIMEOUT
-        elif new_view_due_ns is not None and new_view_due_ns <= now_ns:
+        elif new_view_due_ns is not None and new_view_due_ns <= self._context.now_ns:
             self.timed_out = ViewChangeCause.NEW_VIEW_TIMEOUT

@@ -74,6 +74,18 @@ def test_a_restarted_replica_that_is_lagging_waits_longer_before_suspecting_the_
     assert left(backup.wait(4 * SECOND)) == [1]  # by now a faulty primary may be causing the lag
 
 
+def test_a_lagging_backup_also_waits_longer_when_its_backlog_clears_at_the_deadline() -> None:
+    """The replica looked for its lag only at the deadline that included the old backlog, and left the view before."""
+    stage = Stage(n=4, me=1, checkpoint_interval=64)
+    stage.order(1, register())
+    stage.step(ClientRequest(operation(1), TENANT))
+    stage.wait(stage.parameters.request_timeout_ns - 50 * MS)
+    for peer in (0, 2, 3):
+        stage.receive(peer, Status(0, True, 100, 0, 1))
+    stage.step(Tick(backlog_ns=SECOND))
+    assert left(stage.wait(SECOND)) == []
+
+
 @pytest.mark.parametrize(("batches", "calm_ms", "timeout_s"), [(1, 0, 4), (16, 0, 4), (1, 1000, 4), (1, 3000, 2)])
 def test_the_timeout_doubles_when_a_view_fails_soon_after_starting(batches: int, calm_ms: int, timeout_s: int) -> None:
     """Found by seed 600635: messages took as long as the timeout allows, and each view ended after a batch or two."""
@@ -306,23 +318,43 @@ def test_a_deadline_that_passed_during_a_recovery_is_not_taken_for_a_pause() -> 
     assert left(stage.wait(stage.parameters.view_change_timeout_ns)) == [2]
 
 
-def test_a_pause_does_not_count_towards_the_wait_for_a_new_view() -> None:
-    stage = Stage(n=4, me=3)
-    for peer in (0, 1, 2):
-        stage.receive(peer, stage.view_change(peer, view=1))
+def pause(stage: Stage) -> None:
+    """Let a minute pass in which the replica does not run."""
     stage.now = Instant(stage.now.monotonic_ns + 60 * SECOND, stage.now.wall_ns + 60 * SECOND)
-    half_ns = stage.parameters.view_change_timeout_ns // 2
-    assert [left(stage.wait(half_ns)) for _ in range(2)] == [[], [2]]
+
+
+def awaiting_a_new_view() -> Stage:
+    """Return replica 3 after it has read, in one round, a quorum of VIEW-CHANGEs that arrived during a pause."""
+    stage = Stage(n=4, me=3)
+    pause(stage)
+    for peer in (0, 1, 2):
+        stage.replica.absorb(Received(peer, stage.view_change(peer, view=1)), stage.now)
+    stage.replica.settle(stage.now)
+    return stage
 
 
 def test_a_pause_does_not_extend_a_wait_that_begins_after_it() -> None:
     """A replica that read the VIEW-CHANGEs after a pause of an hour gave a silent new primary another hour."""
-    stage = Stage(n=4, me=3)
-    stage.now = Instant(stage.now.monotonic_ns + 60 * SECOND, stage.now.wall_ns + 60 * SECOND)
-    for peer in (0, 1, 2):
-        stage.replica.absorb(Received(peer, stage.view_change(peer, view=1)), stage.now)
-    stage.replica.settle(stage.now)
+    stage = awaiting_a_new_view()
     assert left(stage.wait(stage.parameters.view_change_timeout_ns)) == [2]
+
+
+@pytest.mark.parametrize("waited_percent", [5, 95])
+def test_a_pause_leaves_a_quarter_of_the_timeout_to_read_the_new_view(waited_percent: int) -> None:
+    stage = awaiting_a_new_view()
+    timeout_ns = stage.parameters.view_change_timeout_ns
+    stage.wait(timeout_ns * waited_percent // 100)
+    pause(stage)
+    assert [left(stage.wait(timeout_ns // 5)) for _ in range(2)] == [[], [2]]
+
+
+def test_a_pause_extends_the_wait_for_a_new_view_only_once() -> None:
+    stage = awaiting_a_new_view()
+    views = []
+    for _ in range(2):
+        pause(stage)
+        views.append(left(stage.step(Tick())))
+    assert views == [[], [2]]
 
 
 def test_no_request_times_out_during_a_view_change(backup: Stage) -> None:

@@ -98,7 +98,7 @@ class Suspicion:
         The replica gets a quarter of a timeout to read what arrived in the meantime.
         """
         self._pending.timers.on_pause()
-        grace_ns = self._context.now_ns + self.view_change_timeout_ns // 4
+        grace_ns = self._context.now_ns + self._context.parameters.view_change_timeout_ns // 4
         if self._new_view_due_ns is not None and self._new_view_due_ns < grace_ns and not self._was_paused:
             self._new_view_due_ns = grace_ns
             self._was_paused = True

@@ -348,6 +348,16 @@ def test_a_pause_leaves_a_quarter_of_the_timeout_to_read_the_new_view(waited_per
     assert [left(stage.wait(timeout_ns // 5)) for _ in range(2)] == [[], [2]]
 
 
+def test_the_grace_after_a_pause_does_not_double_with_the_timeouts() -> None:
+    stage = awaiting_a_new_view()
+    timeout_ns = stage.parameters.view_change_timeout_ns
+    stage.wait(timeout_ns)
+    for peer in (0, 1, 2):
+        stage.receive(peer, stage.view_change(peer, view=2))
+    pause(stage)
+    assert [left(stage.wait(timeout_ns // 5)) for _ in range(2)] == [[], [3]]
+
+
 def test_a_pause_extends_the_wait_for_a_new_view_only_once() -> None:
     stage = awaiting_a_new_view()
     views = []

@@ -8,6 +8,7 @@ This file imports only the standard library, because `--hosts` runs it on machin
 
 import contextlib
 import os
+import secrets
 import shutil
 import signal
 import subprocess
@@ -32,7 +33,7 @@ def parent_directory() -> Path:
 @contextlib.contextmanager
 def workplace() -> Iterator[Path]:
     """Create a temporary directory for a run.  On exit, kill every process started for it and remove it."""
-    directory = Path(tempfile.mkdtemp(prefix="bft-bench-", dir=parent_directory()))
+    directory = parent_directory() / f"bft-bench-{secrets.token_urlsafe(6)}"
     janitor = subprocess.Popen(
         [sys.executable, "-P", "-m", "bft_bench.janitor", str(directory)],
         stdin=subprocess.PIPE,
@@ -41,6 +42,7 @@ def workplace() -> Iterator[Path]:
         start_new_session=True,  # Ctrl-C and a closed terminal end the run, not the janitor
     )
     try:
+        directory.mkdir(mode=0o700)  # only now, so that it never exists without its janitor
         yield directory
     finally:
         janitor.communicate()

@@ -11,11 +11,11 @@ import base64
 import io
 import json
 import os
+import secrets
 import signal
 import subprocess
 import sys
 import sysconfig
-import tempfile
 import threading
 import zipfile
 from collections.abc import Iterator, Sequence
@@ -71,11 +71,12 @@ class Installation:
 
     def create(self, janitor_source: str) -> str:
         """Create the directory, and return its path."""
-        self._directory = tempfile.mkdtemp(prefix="bft-bench-", dir=os.environ.get("TMPDIR") or _PARENT)
+        self._directory = str(Path(os.environ.get("TMPDIR") or _PARENT, f"bft-bench-{secrets.token_urlsafe(6)}"))
         # The janitor inherits our output, so ssh exits only when everything has been removed.
         self._janitor = subprocess.Popen(
             [sys.executable, "-I", "-c", janitor_source, self._directory], stdin=subprocess.PIPE, start_new_session=True
         )
+        Path(self._directory).mkdir(mode=0o700)  # last, because this process exits as soon as its input ends
         return self._directory
 
     def install(self, archive: str, requirements: Sequence[str], constraints: Sequence[str]) -> str:

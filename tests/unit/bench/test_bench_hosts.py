@@ -1,5 +1,7 @@
 """What `--hosts` sends to a host, and what it accepts from one."""
 
+import subprocess
+import sys
 from importlib import metadata
 from unittest.mock import AsyncMock, Mock
 
@@ -66,3 +68,18 @@ def test_a_service_travels_with_its_imports_and_its_libraries_are_pinned(tmp_pat
     files, libraries = build._user_code({"shop"})
     assert files.keys() == {"shop.py", "shop_prices.py"}
     assert build._pinned(libraries) == [f"{name}=={metadata.version(name)}" for name in ("cffi", "pycparser")]
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        "from bft_bench.hosts.server import Installation; Installation().create('')",
+        "from bft_bench.janitor import workplace; workplace().__enter__()",
+    ],
+    ids=["installation", "run"],
+)
+def test_a_process_that_ends_before_its_janitor_starts_leaves_no_directory(tmp_path, monkeypatch, create):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    end = "import os, subprocess; subprocess.Popen.__init__ = lambda *_, **__: os._exit(7)"
+    assert subprocess.run([sys.executable, "-c", f"{end}; {create}"], check=False).returncode == 7
+    assert list(tmp_path.iterdir()) == []

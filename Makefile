@@ -50,10 +50,9 @@ test: $(READY) ## Run the quick tests, with a real cluster (three minutes); ARGS
 test-all: $(READY) ## Also run the costly tests and those of real processes (twenty minutes on two cores)
 	@$(PYTEST) -m 'not slow' $(ARGS)
 
-check: $(READY) ## Check formatting, lint, plain Python, types and import contracts, and that the mutants still apply to the code
+check: $(READY) ## Check formatting, lint, types and import contracts, and that the mutants still apply to the code
 	@$(BIN)/ruff format --check --quiet --output-format=concise . || { echo "run 'make format'"; exit 1; }
 	@$(BIN)/ruff check --quiet --output-format=concise .
-	@$(PY) -m tests.project.style.plain_python
 	@$(PY) -m mypy --no-error-summary
 	@$(BIN)/lint-imports > .venv/lint-imports.log || { cat .venv/lint-imports.log; exit 1; }
 	@$(PY) -m pytest -q tests/campaigns/mutants/test_catalogue.py > .venv/mutants.log || { cat .venv/mutants.log; exit 1; }

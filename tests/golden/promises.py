@@ -16,16 +16,13 @@ from tests.golden.files import GOLDEN, RELEASES
 Promises = dict[str, list[str]]
 
 REQUIRED: Final = "required"
-#: Subjects that were removed, with all their parts, after the changelog of the minor release before had announced it.
-WITHDRAWN: Final[tuple[str, ...]] = ("bft bench compare", "bft bench gateway", "bft cluster upgrade --together")
 
 _RANGE: Final = re.compile(r"from (\S+) to (\S+)")
-_HEADER: Final = "# Recorded by `make golden` from bft {version}. Never edit this file: see tests/golden/promises.py.\n"
+_HEADER: Final = "# Recorded by `make golden` from bft {version}. Edit a line only to accept a deliberate break.\n"
 _ADVICE: Final = (
-    "Programs that were written for that release depend on this (docs/reference/compatibility.md).  Undo the change, "
-    "or keep the old form and add the new one beside it.  Never edit the files of a released version: if the changelog "
-    "of the minor release before announced a removal, add the subject to WITHDRAWN in tests/golden/promises.py.  If "
-    "the version is not released yet, run `make golden ARGS=--overwrite`."
+    "Programs that follow the manual depend on this (docs/reference/compatibility.md).  If the break is an accident, "
+    "undo it.  If users gain by it, give its upgrade step in the changelog, and edit these lines of the file by hand: "
+    "delete what is gone, and write what is new or has changed as `subject = fact; fact`."
 )
 
 
@@ -75,9 +72,9 @@ def report(name: str, present: Promises) -> str:
 
 def broken(recorded: Promises, present: Promises) -> Iterator[str]:
     """A sentence for each recorded promise that is no longer kept."""
-    gone = list(WITHDRAWN)
+    gone: list[str] = []
     for subject, facts in recorded.items():
-        if any(subject == each or subject.startswith((f"{each} ", f"{each}.")) for each in gone):
+        if any(subject.startswith((f"{each} ", f"{each}.")) for each in gone):
             continue
         if subject not in present:
             gone.append(subject)
@@ -87,7 +84,7 @@ def broken(recorded: Promises, present: Promises) -> Iterator[str]:
             yield f"`{subject}` has changed: it was [{'; '.join(facts)}], and is now [{'; '.join(present[subject])}]"
     for subject, facts in present.items():
         if REQUIRED in facts and subject not in recorded and _owner(subject) in recorded:
-            yield f"`{subject}` is new and required, so existing programs fail: give it a default"
+            yield f"`{subject}` is new and required, so existing programs fail: it is [{'; '.join(facts)}]"
 
 
 def _holds(fact: str, present: list[str]) -> bool:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.golden import promises
 from tests.golden.promises import broken, from_text
 
 RECORDED = """bft put = command
@@ -45,8 +44,3 @@ def test_a_change_that_keeps_old_programs_working_is_allowed(old: str, new: str)
 def test_a_change_that_breaks_old_programs_is_reported_once(old: str, new: str, said: str) -> None:
     (change,) = changes(old, new)
     assert said in change
-
-
-def test_a_withdrawn_command_may_be_removed_with_all_its_options(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(promises, "WITHDRAWN", ("bft put",))
-    assert changes(RECORDED, "") == []

@@ -72,10 +72,10 @@ test-lowest: $(READY) $(LOWEST)/.deps ## Run the quick and the costly tests with
 	@$(LOWEST)/bin/python $(INSTALL) --no-deps --no-build-isolation --editable .
 	@$(MAKE) test-all ARGS='$(WITHOUT_E2E) $(ARGS)' PY=$(LOWEST)/bin/python
 
-old-release: $(READY) ## Install release 0.4.0 from the repository's history into the cache, for the upgrade test
+old-release: $(READY) ## Install release 0.5.0 from the repository's history into the cache, for the upgrade test
 	@$(PY) -m tests.upgrade.releases
 
-test-upgrade: old-release ## Upgrade real clusters of 0.4.0 under load, with UPGRADE_ROUNDS=3 rollbacks, and check that no call fails (at most 10 minutes each)
+test-upgrade: old-release ## Upgrade real clusters of 0.5.0 under load, with UPGRADE_ROUNDS=3 rollbacks, and check that no call fails (at most 10 minutes each)
 	@UPGRADE_ROUNDS=$(UPGRADE_ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_old_release.py -m slow
 
 release-check: $(READY) ## Run everything that CI omits and print a summary, resuming an interrupted run; ARGS='mutants spec' selects steps, ARGS=--help

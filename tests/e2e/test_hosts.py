@@ -287,7 +287,7 @@ def test_a_cluster_of_the_old_release_is_upgraded_and_rolled_back_without_a_fail
     old_path = f"PATH={old_release().script.parent}:$PATH"
     network.type(f"{old_path} {init}")
     set_execution(network.home / "prod", SWITCHED_EXECUTION)
-    network.type(f"{old_path} old/{INSTALL}")
+    network.type(f"{old_path} old/{INSTALL} --new")
     assert running_versions(network) == {OLD_VERSION}
 
     with beside_a_writer(network):

@@ -1,18 +1,15 @@
-"""The real release 0.4.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
+"""The real release 0.5.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
 
 import itertools
-import json
 import os
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from bft.common.config import load_replica
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import observe
-from bft.replica.storage import release_note
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.helpers.programs import skip_unless_required
@@ -85,7 +82,8 @@ def test_a_service_release_that_is_waiting_during_the_upgrade_takes_effect_after
         new.bft("cluster", "up", shop.directory, *PATIENT)
         cluster = ClusterDirectory.open(shop.directory)
         wait_until(lambda: all(each.status.execution.active.endswith(".2") for each in observe(cluster)))
-        note = load_replica(shop.replica(0)).data / release_note.FILE_NAME
-        assert json.loads(note.read_text())["is_from_0_2"] is False  # otherwise 0.4 may refuse a rollback
+
+        old.bft("cluster", "restart", shop.directory, *PATIENT)  # a rollback reads what today's code has written
+        assert {each.status.version for each in observe(cluster)} == {old.version}
     finally:
         stop(shop)

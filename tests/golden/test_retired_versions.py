@@ -27,7 +27,7 @@ from bft.replica.storage.first_start import Marker
 from tests.e2e.harness import ProcessCluster, kill, make, wait_until
 from tests.golden.clusters import finding_service_in, unpack
 from tests.golden.files import GOLDEN, RETIRED
-from tests.upgrade.releases import NEW, old_release
+from tests.upgrade.releases import BRIDGE_VERSION, NEW, old_release
 
 pytestmark = pytest.mark.usefixtures("stopped_afterwards")
 
@@ -99,7 +99,7 @@ def test_a_cluster_cannot_be_founded_with_a_retired_version(tmp_path):
 @each_retired_release
 def test_a_refused_cluster_starts_after_the_steps_that_the_error_names(release, tmp_path):
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
-    old = old_release()
+    old = old_release(BRIDGE_VERSION)
     NEW.bft_error("replica", "run", cluster.replica(0), code=ExitCode.OUTDATED)
     old.bft("cluster", "up", cluster.directory, *WAIT)
     for command in (
@@ -112,7 +112,8 @@ def test_a_refused_cluster_starts_after_the_steps_that_the_error_names(release, 
         assert re.search(USE_0_4, cluster.bft(*command, code=ExitCode.OUTDATED)), command
     old.bft("cluster", "upgrade", cluster.directory)
     old.bft("backup", cluster.directory, "--fresh", "--out", tmp_path / "old" / "fresh.backup")
-    cluster.bft("cluster", "restart", cluster.directory, *WAIT)
+    old.bft("cluster", "down", cluster.directory)  # 0.4 shares no wire version with today's code
+    cluster.up(*WAIT)
     assert orders_in(cluster) == ORDERS
 
 

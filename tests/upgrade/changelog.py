@@ -33,7 +33,7 @@ _POLICIES: Final = {
 
 
 def follow(old: Release, workload: Workload, folder: Path) -> None:
-    section = _PAGE.read_text().partition("### Upgrading from 0.4\n")[2].partition("\n### ")[0]
+    section = _PAGE.read_text().partition("### Upgrading from 0.5\n")[2].partition("\n### ")[0]
     blocks = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     code = folder / "code"
     shutil.copytree(Path(depot.__file__).parent, code / "depot")

@@ -1,6 +1,6 @@
-"""Today's code and release 0.4.0, each run as a separate program.
+"""Today's code and earlier releases, each run as a separate program.
 
-Release 0.4.0 comes from the repository's history, and is installed once into the user's cache.
+An earlier release comes from the repository's history, and is installed once into the user's cache.
 `python -m tests.upgrade.releases` does that ahead of the tests.
 """
 
@@ -17,20 +17,24 @@ from typing import IO, Final
 import bft
 from bft.protocol.rules.versions import NEWEST
 
-OLD_VERSION: Final = "0.4.0"
-OLD_COMMIT: Final = "6713bd883598add36fdd97221a0ec9b78a47216d"
-OLD_EXECUTION: Final = 4  # the newest version of execution that the old release knows
+OLD_VERSION: Final = "0.5.0"
+OLD_EXECUTION: Final = 5  # the newest version of execution that the old release knows
 SWITCHED_EXECUTION: Final = min(OLD_EXECUTION, NEWEST - 1)  # the newest of these from which today's code can switch
+BRIDGE_VERSION: Final = "0.4.0"  # the last release that runs the retired versions of execution
 ROOT: Final = Path(__file__).resolve().parents[2]
 PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases run these
 
+_COMMITS: Final = {
+    OLD_VERSION: "7b273a33b0bd7482d606d172cf8b1c34b44100cb",
+    BRIDGE_VERSION: "6713bd883598add36fdd97221a0ec9b78a47216d",
+}
 _LOCK: Final = "deploy/requirements-dev.lock"  # the only lock that includes the gateways' dependencies
 _PIP_INSTALL: Final = ("-I", "-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input", "install")
 _COMMAND_MAX_S: Final = 240
 
 
 class MissingHistory(Exception):
-    """The old release cannot be installed, because its commit is not available."""
+    """An earlier release cannot be installed, because its commit is not available."""
 
 
 @dataclass(frozen=True)
@@ -91,11 +95,11 @@ class Release:
 NEW: Final = Release(bft.__version__, Path(sys.executable), (ROOT, ROOT / "crypto"))
 
 
-def old_release() -> Release:
-    """Return release 0.4.0, and install it first if necessary.  Raises MissingHistory."""
+def old_release(version: str = OLD_VERSION) -> Release:
+    """Return an earlier release, and install it first if necessary.  Raises MissingHistory."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "bft"
     cache.mkdir(parents=True, exist_ok=True)
-    name = f"release-{OLD_COMMIT[:8]}-{sys.implementation.cache_tag}"
+    name = f"release-{_COMMITS[version][:8]}-{sys.implementation.cache_tag}"
     environment = cache / name
     python = environment / "bin" / "python"
     ready = environment / ".ready"
@@ -103,35 +107,36 @@ def old_release() -> Release:
         fcntl.flock(lock, fcntl.LOCK_EX)  # several workers of pytest may get here at once
         if not (ready.exists() and python.exists()):
             ready.unlink(missing_ok=True)
-            _install(environment, lock)
+            _install(version, environment, lock)
             ready.touch()
-    release = Release(OLD_VERSION, python, ())
+    release = Release(version, python, ())
     _assert_isolated(release, environment)
     return release
 
 
-def _install(environment: Path, lock: IO[bytes]) -> None:
+def _install(version: str, environment: Path, lock: IO[bytes]) -> None:
     def run(*command: str | Path) -> None:
         # The child inherits the lock, so that it keeps other installers out even if this process is killed.
         subprocess.run(command, check=True, pass_fds=[lock.fileno()])
 
     shutil.rmtree(environment, ignore_errors=True)  # the remains of an interrupted installation
     with tempfile.TemporaryDirectory() as source:
-        unpack_old_sources(Path(source))
+        unpack_old_sources(Path(source), version)
         run(sys.executable, "-I", "-m", "venv", environment)
         install = (environment / "bin" / "python", *_PIP_INSTALL)
         run(*install, "--no-compile", "--no-deps", "--require-hashes", "--requirement", Path(source, _LOCK))
         run(*install, "--no-deps", "--no-build-isolation", source)
 
 
-def unpack_old_sources(folder: Path) -> None:
-    """Write the files of release 0.4.0 into a new or empty folder.  Raises MissingHistory."""
+def unpack_old_sources(folder: Path, version: str = OLD_VERSION) -> None:
+    """Write the files of an earlier release into a new or empty folder.  Raises MissingHistory."""
+    commit = _COMMITS[version]
     if shutil.which("git") is None:
-        raise MissingHistory(f"cannot install release {OLD_VERSION}: git is not installed")
-    done = subprocess.run(["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True, check=False)
+        raise MissingHistory(f"cannot install release {version}: git is not installed")
+    done = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
         raise MissingHistory(
-            f"cannot install release {OLD_VERSION} from commit {OLD_COMMIT[:8]} ({done.stderr.decode().strip()}): "
+            f"cannot install release {version} from commit {commit[:8]} ({done.stderr.decode().strip()}): "
             "use a full clone of the repository, or run `git fetch --unshallow`"
         )
     folder.mkdir(exist_ok=True)

@@ -186,7 +186,7 @@ def steps(jobs: int, seeds: int, *, quick: list[str], slow: list[str], fingerpri
         Step("prices", "the search for underpriced requests", 30 * _MINUTE, [make("prices")], _worst_ratio),
         Step("fuzz", "generated typed services, for 15 minutes", 60 * _MINUTE, [make("fuzz", "BUDGET=900")], _runs),
         Step("crash", "kills at random moments", 30 * _MINUTE, [make("crash")], tally),
-        Step("upgrade", "upgrade from 0.4.0, and back", 45 * _MINUTE, [upgrade], tally),
+        Step("upgrade", "upgrade from 0.5.0, and back", 45 * _MINUTE, [upgrade], tally),
         Step("soak", f"soak of {_SOAK_MINUTES} minutes", 15 * _MINUTE, [soak], tally),
         Step("dense", f"simulator, {_DENSE_SEEDS:,} dense seeds", 120 * _MINUTE, dense, _runs),
         Step("sim", f"simulator, {seeds:,} seeds with 4 to 7 replicas", 2 * _MINUTE * seeds, sim, _runs),

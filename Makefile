@@ -14,7 +14,8 @@ export PYTHONDONTWRITEBYTECODE :=
 BIN := .venv/bin
 PY := $(BIN)/python
 PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
-# A lock file is complete, so pip must not resolve it again: see findings/pip-lock-without-extras.sh.
+# A lock file is complete, so install it with --no-deps.  pip before 23.3 takes `coverage[toml]` for another package than
+# the pinned `coverage`, picks its newest version, and then refuses that because it is not pinned.
 INSTALL_WITH_DOTS = $(PY) -m pip --disable-pip-version-check --no-input install --no-deps --require-hashes --requirement $(1) | \
   while read -r word _; do if [ "$$word" = Collecting ]; then printf .; fi; done; echo
 INSTALLED := .venv/.installed

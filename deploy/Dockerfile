@@ -6,6 +6,7 @@ ARG PYTHON=python:3.11-slim-bookworm
 FROM ${PYTHON} AS build
 WORKDIR /opt/bft
 COPY deploy/requirements-image.lock deploy/
+# --no-deps, because pip before 23.3 ignores the pin of a package that another one requires with an extra.
 RUN python3 -m venv .venv && .venv/bin/pip install --no-cache-dir --no-deps --require-hashes --requirement deploy/requirements-image.lock
 COPY . .
 RUN .venv/bin/pip install --no-cache-dir --no-deps --no-build-isolation .

@@ -136,7 +136,7 @@ def _size_of(head: RawRequestMessage) -> int:
 async def write_in_slices(request: web.Request, response: web.StreamResponse, data: bytes) -> None:
     """Write `data` in slices, and return once the client has read most of it or has disconnected.
 
-    With TLS, uvloop accepts a single write of any size without pausing, and does not report those bytes as unsent.
+    With TLS, uvloop 0.23 accepts a single write of any size without pausing, and does not report those bytes as unsent.
     """
     with suppress(ConnectionError):  # aiohttp is about to cancel the task
         await response.prepare(request)

@@ -1,7 +1,8 @@
 """Writes a command's metrics to a file for the textfile collector of Prometheus's node exporter.
 
 The file keeps the lies that earlier runs have detected, so a restart does not silence an alert.  Every series has
-the file's path as its `reporter`, because the exporter drops a duplicate: findings/node-exporter-duplicate-series.sh
+the file's path as its `reporter`, because node_exporter 1.5 serves a series that is in two files only from the first,
+and reports no error to Prometheus.
 """
 
 import os

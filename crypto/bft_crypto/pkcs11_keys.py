@@ -165,7 +165,8 @@ def _library() -> Any:
 def _session(uri: Uri, *, writable: bool) -> Iterator[Any]:
     """Open a new session and log in.
 
-    Sessions are not reused, because one may never sign again after a failed call: findings/python-pkcs11-session.sh.
+    Sessions are not reused, because python-pkcs11 0.10.1 can leave a failed operation open, after which SoftHSM 2.6.1
+    refuses every signature in that session.
     """
     with _one_session:
         try:

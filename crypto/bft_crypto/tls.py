@@ -67,8 +67,7 @@ def gateway_context(*, certificate: Path, key: Path, authorities: Iterable[Autho
 def trust(context: ssl.SSLContext, authorities: Iterable[Authority]) -> None:
     """Make a listening context also accept certificates issued by these `authorities`."""
     for authority in authorities:
-        # As PEM: with DER, Python 3.11.7 raises an error that an earlier, unrelated call left in OpenSSL's queue:
-        # findings/python-cadata-stale-error.sh.
+        # As PEM: with DER, Python 3.11.7 raises an error that an earlier, unrelated call left in OpenSSL's queue.
         context.load_verify_locations(cadata=ssl.DER_cert_to_PEM_cert(authority.der))
 
 

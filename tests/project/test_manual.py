@@ -137,7 +137,7 @@ def test_the_index_lists_every_page():
 
 
 def test_every_page_that_the_code_or_another_page_names_exists():
-    folders = ("bft", "crypto", "bench", "deploy", "tests", "findings", ".ci")
+    folders = ("bft", "crypto", "bench", "deploy", "tests", ".ci")
     files = [file for folder in folders for file in (ROOT / folder).rglob("*") if "__pycache__" not in file.parts]
     missing = [
         f"{name_of(file)}: {path.decode()}#{anchor.decode()}"

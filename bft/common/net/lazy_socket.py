@@ -95,8 +95,8 @@ class LazySocket:
         """Send `data`, and return the part that the kernel did not accept.
 
         After an error, the owner is made to read the remaining input, because the other end may have said why it left.
-        Also, uvloop reports a reset only once, possibly together with data, so a heartbeat may be the first to notice
-        it.  See findings/uvloop-reader-after-reset.sh.
+        Also, uvloop 0.23 calls a reader only once after a reset, even if data and the error are still waiting, so a
+        heartbeat may be the first to notice it.
         """
         try:
             sent = self.socket.send(data)

@@ -27,7 +27,7 @@ _CONNECT_TIMEOUT_S: Final = 10.0
 _ATTEMPT_DELAY_S: Final = 0.25
 _LOOKUP_AGAIN_S: Final = 0.5
 _UNSENT_BYTES: Final = 128 << 10
-# A Python built with old headers, such as conda-forge's, does not define this constant.  Its value on Linux is 25.
+# A Python built with old headers, such as conda-forge's 3.14.8, does not define this constant.  On Linux it is 25.
 _TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 _ACKNOWLEDGED: Final = struct.Struct("120xQ")  # in Linux's `struct tcp_info`
 _CERTIFICATE_HAS_EXPIRED: Final = 10  # an OpenSSL verification error code

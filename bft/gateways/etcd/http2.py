@@ -26,7 +26,7 @@ _UNLIMITED: Final = 2**31 - 1
 _SETTINGS: Final = {
     ngh2.Setting.MAX_CONCURRENT_STREAMS: _UNLIMITED,  # as in etcd; at a limit, an unlock would queue behind its locks
     ngh2.Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
-    ngh2.Setting.NO_RFC7540_PRIORITIES: 1,  # otherwise libnghttp2 ignores `_IN_TURNS`
+    ngh2.Setting.NO_RFC7540_PRIORITIES: 1,  # otherwise the libnghttp2 of ngh2 0.3 ignores `_IN_TURNS`
 }
 # By default the oldest stream with data gets the whole connection, so a large range would starve a lease's renewals.
 _IN_TURNS: Final = ngh2.Priority(incremental=True)

@@ -88,7 +88,7 @@ def _needed(request: RangeRequest) -> int:
         return ALL
     if request.sort_target == SortTarget.KEY and request.sort_order != SortOrder.DESCEND:
         return request.limit
-    return ALL if request.sort_order else request.limit + 1  # as in etcd, a target without an order sorts only these
+    return ALL if request.sort_order else request.limit + 1  # without an order, etcd 3.5 too sorts only these
 
 
 def _is_filtered(request: RangeRequest) -> bool:

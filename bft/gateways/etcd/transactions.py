@@ -65,7 +65,7 @@ def _branch(operations: Iterable[RequestOp]) -> list[kv.TxnOperation]:
         match operation.WhichOneof("request"):
             case "request_range":
                 asked = first_page(operation.request_range)
-                # etcd treats a negative revision as the current one, but only outside a transaction.
+                # etcd 3.5 treats a negative revision as the current one, but only outside a transaction.
                 is_negative = operation.request_range.revision < 0
                 parts.append(replace(asked, position=_BEFORE_ALL_REVISIONS) if is_negative else asked)
             case "request_put":

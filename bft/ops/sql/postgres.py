@@ -54,7 +54,7 @@ _SETTINGS: Final = {
     "timezone": "UTC",
 }
 _SET_LOCAL: Final = "; ".join([f"SET LOCAL {setting} = '{value}'" for setting, value in _SETTINGS.items()])
-# Since PostgreSQL 17.  Only 0 stops a timer that is running: findings/postgres-transaction-timeout.sh
+# Since PostgreSQL 17.  Only 0 stops a timer that is running: 18.6 accepts a longer limit, but keeps the old timer.
 _LIFT_TRANSACTION_TIMEOUT: Final = (
     "SELECT set_config('transaction_timeout', '0', true) WHERE current_setting('transaction_timeout', true) != '0'"
 )

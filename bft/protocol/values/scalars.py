@@ -1,7 +1,7 @@
 """Dates, times, UUIDs and decimals, which JSON represents as strings, each with one canonical text.
 
-A replica uses msgspec only to read the canonical texts, not to write them or to parse client input, because it rounds
-nanoseconds up, shifts an instant whose UTC offset includes seconds, and formats small decimals with an exponent.
+A replica uses msgspec only to read the canonical texts, not to write them or to parse client input, because version
+0.23 rounds nanoseconds up, shifts an instant whose UTC offset has seconds, and writes small decimals with an exponent.
 """
 
 import operator

@@ -330,6 +330,7 @@ def _require_one_encoding(kind: kinds.StructType | kinds.DataclassType, where: s
         if cls.__struct_config__.omit_defaults:
             raise TypeError(f"{where} must not use `omit_defaults`, because equal records could be encoded differently")
     elif cls.__dictoffset__ and any(field.default is not NODEFAULT for field in kind.fields):
+        # msgspec 0.23 does not set a default when it decodes, and encodes only what is in the instance's `__dict__`.
         raise TypeError(f"{where} is a dataclass with a default: declare it with `slots=True`, or use a Record")
 
 
@@ -510,7 +511,7 @@ def _check_string(value: str, schema: Schema, where: str) -> None:
             decoded = b64decode(encoded)
         except ValueError:
             decoded = b""
-        if b64encode(decoded) != encoded:
+        if b64encode(decoded) != encoded:  # Python 3.11 stops decoding at the first padding, and 3.14 reads on
             raise Mismatch(TypedRefusal.NOT_BASE64, where=where)
         _check_length(len(decoded), schema, "Bytes", where)
     _check_length(len(value), schema, "Length", where)

@@ -441,7 +441,7 @@ class BlockFile:
             return ForeignDataError(f"{self.path}: {error}: run the version of lmdb that wrote it")
         if isinstance(error, OSError) and not is_disk_full(error):
             return StorageFailure.of_file(self.path, error)
-        # LMDB treats a short write as an I/O error, so on a full disk it usually reports "Input/output error".
+        # LMDB 0.9.36 treats a short write as an I/O error, so on a full disk it usually reports "Input/output error".
         if is_disk_full(error) or self._disk_space.is_full:
             return DiskFull(
                 f"{self.path}: the disk is full, so the replica stops: free disk space, then start it again"

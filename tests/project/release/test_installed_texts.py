@@ -8,7 +8,7 @@ from bft_crypto.extras import installation_advice
 from tests.golden.commands import all_commands
 from tests.project.release.runner import ROOT
 
-NOT_INSTALLED = r"(?<![\w/.-])(docs|deploy|tests|findings)/\w|bench/tools|README"
+NOT_INSTALLED = r"(?<![\w/.-])(docs|deploy|tests)/\w|bench/tools|README"
 
 
 def literals_matching(pattern: str) -> Iterator[tuple[str, str]]:

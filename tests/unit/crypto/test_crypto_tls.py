@@ -287,7 +287,7 @@ class TestFiles:
 
 
 def test_a_stale_openssl_error_does_not_prevent_loading_a_ca(files):
-    """findings/python-cadata-stale-error.sh"""
+    """When Python 3.11.7 loads DER, it raises the error that a failed look-up has left in OpenSSL's queue."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     with pytest.raises(ValueError, match="unknown object"):
         ssl.Purpose.fromname("no such purpose")

@@ -193,6 +193,7 @@ SCENES = {
     .add_series(range(4, 8), {"up": "1 1 1 stale"}, "bft/b"),
     "one of two reporting replicas lies about n": quiet().add([0], FORGERIES).add([1]),
     "a liar exports the label that the rules set": fires("BftDiskSpaceLow")
+    # Prometheus 2.42 fails a whole rule if two series differ only in a label that the rule sets.
     .add([0], {'bft_disk_space_low{severity="x"}': 1, 'bft_disk_space_low{severity="y"}': 1})
     .add([1, 2, 3], {"bft_disk_space_low": 1}),
     "a copy is current": quiet().add([0]).add_series([9], {COPIED: f"0+60x{MINUTES}"}, "node"),
@@ -256,7 +257,8 @@ def test_each_file_on_a_machine_has_its_own_alert(metric, tmp_path):
 
 def run_promtool(tests: list[Any], tmp_path: Path) -> None:
     file = tmp_path / "scenes.json"
-    # Evaluate between the samples, as a real server does: findings/promtool-passes-silent-alert.sh
+    # Evaluate between the samples, as a real server does.  On the samples, a range of Prometheus 2.42 includes both of
+    # its ends, so promtool would pass an alert whose range is too short ever to fire.
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "53s", "tests": tests}))
     done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

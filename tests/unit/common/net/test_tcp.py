@@ -16,7 +16,7 @@ _TCP_NOTSENT_LOWAT = 25  # in linux/tcp.h
 
 
 def test_unsent_bytes_are_limited_even_if_python_omits_the_socket_constant(monkeypatch):
-    """conda-forge's Python 3.14.8 has no TCP_NOTSENT_LOWAT: findings/conda-python-socket-names.sh."""
+    """conda-forge's Python 3.14.8 has no TCP_NOTSENT_LOWAT."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
     with socket.socket() as sock:
         keep_little_unsent(sock, 4096)

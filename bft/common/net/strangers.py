@@ -199,7 +199,7 @@ class Strangers:
         return due_ns if due_ns > now_ns else 0
 
     def _due_ns(self, now_ns: int) -> int:
-        return max(self._allowance.throttled_until_ns, now_ns + self._other_work.wait_ns(now_ns))
+        return max(self._allowance.allowed_from_ns, now_ns + self._other_work.wait_ns(now_ns))
 
     def _run_turn(self, began_ns: int) -> int:
         """Give one stranger a turn, charge for it, and return when it ended."""

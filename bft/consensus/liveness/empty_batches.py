@@ -25,6 +25,7 @@ from bft.consensus.execution import Execution
 from bft.consensus.liveness.leadership_transfer import LeadershipTransfer
 from bft.consensus.ordering import Ordering
 from bft.consensus.ports import BatchOutcomes
+from bft.consensus.ration import Ration
 from bft.consensus.recovery.amnesia import AmnesiaGuard
 from bft.consensus.recovery.rejoin_help import AmnesiacHelper
 from bft.consensus.scheduling.disk_guard import DiskGuard
@@ -61,7 +62,8 @@ class EmptyBatches:
         self._is_idle = False  # whether a whole status interval without a batch has passed since the last request
         self._asked_until: Seq = 0  # the end of the padding that a client has asked for
         self._granted_until: Seq = 0  # and of the padding that the ration covers
-        self._repaid_ns = 0  # monotonic: when the clients will have earned all of their grants back
+        thresholds = context.parameters.thresholds
+        self._ration = Ration(saved_ns=(thresholds.padding_grants_max - 1) * thresholds.padding_interval_ns)
 
     # --- the two lists
 
@@ -142,14 +144,11 @@ class EmptyBatches:
     def _grant(self, asking: list[Request]) -> bool:
         """Spend a grant on the requests, and return whether that was possible."""
         executor = self._execution.executor
-        thresholds = self._context.parameters.thresholds
-        now_ns = self._context.now_ns
-        repaid_ns = max(now_ns, self._repaid_ns) + thresholds.padding_interval_ns
-        if repaid_ns - now_ns > thresholds.padding_grants_max * thresholds.padding_interval_ns:
+        if self._ration.wait_ns(self._context.now_ns):
             return False
         if not (executor.pads_ahead and any(map(executor.is_entitled, asking))):
             return False
-        self._repaid_ns = repaid_ns
+        self._ration.spend(self._context.parameters.thresholds.padding_interval_ns, self._context.now_ns)
         return True
 
     # --- idleness

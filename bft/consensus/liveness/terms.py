@@ -36,6 +36,7 @@ from bft.consensus.effects import ViewChangeCause
 from bft.consensus.liveness.pending_requests import PendingRequests
 from bft.consensus.liveness.suspicion import Suspicion
 from bft.consensus.ports import BatchOutcomes
+from bft.consensus.ration import Ration
 from bft.consensus.scheduling.admission import TENANTS
 from bft.consensus.scheduling.cost import Tenant, declared
 from bft.consensus.view_change import ViewChanges
@@ -102,7 +103,7 @@ class Terms:
         self._lengths_ns = deque([0.0] * context.quorums.weak, maxlen=context.quorums.weak)  # of the last terms
         self._length_ns = 0.0  # the work that the last terms justify for this one
         self._left_ns: int | None = None  # since when the replica has waited for a quorum to leave the view too
-        self._rationed_until_ns: int | None = None  # None while the ration is full
+        self._ration = Ration(saved_ns=0)  # `_charge_ration` sets the savings, which double with the timeouts
         self._backlog_ns = 0  # see `Tick.backlog_ns`
         self._leader: ReplicaId | None = None  # of the term; None during a view change
         self._since_ns: int | None = None  # when the term began, or when a quorum began to wait for it
@@ -131,23 +132,25 @@ class Terms:
             self._length_ns = 2 * max(sorted(self._lengths_ns)[:2])
             self._remember(self._leader)
         self._resume_ration()
-        now_ns = self._context.now_ns
-        price_ns = self._price_ns
-        paid_until_ns = now_ns - (2 * self._context.quorums.f + 1) * price_ns
-        if self._rationed_until_ns is not None:
-            paid_until_ns = max(paid_until_ns, min(self._rationed_until_ns, now_ns))
-        self._rationed_until_ns = paid_until_ns + price_ns
-        self._left_ns = now_ns
+        self._charge_ration()
+        self._left_ns = self._context.now_ns
         self._leader = self._since_ns = None
         self._worked_ns = 0.0
         self._waits.clear()
         self._losers.clear()
         self._is_over = self._is_late = False
 
+    def _charge_ration(self) -> None:
+        """Charge a view change.  It leaves no debt beyond its own price, because timeouts ignore the ration."""
+        now_ns = self._context.now_ns
+        self._ration.saved_ns = (2 * self._context.quorums.f + 1) * self._price_ns
+        self._ration.allow_from(now_ns)
+        self._ration.spend(self._price_ns, now_ns)
+
     def _resume_ration(self) -> None:
         """Earn nothing for the wait for a quorum.  No timer bounds it, so it could pay for every view change."""
-        if self._left_ns is not None and self._rationed_until_ns is not None:
-            self._rationed_until_ns += self._context.now_ns - self._left_ns
+        if self._left_ns is not None:
+            self._ration.allowed_from_ns += self._context.now_ns - self._left_ns
         self._left_ns = None
 
     def _remember(self, leader: ReplicaId) -> None:
@@ -267,12 +270,10 @@ class Terms:
     def _allowed_from_ns(self) -> int:
         """When the ration allows a complaint.  The bound on delay also needs each primary to get a fair start."""
         if self._leader is None or self._since_ns is None:
-            return self._rationed_until_ns or 0
+            return self._ration.allowed_from_ns
         tenants = max(TENANTS, len(self._pending.pool.bytes_of))
         started_ns = self._since_ns + self._timeout_ns * tenants // TENANTS
-        if self._rationed_until_ns is None:
-            return started_ns
-        return max(started_ns, self._rationed_until_ns + self._context.quorums.f * self._price_ns)
+        return max(started_ns, self._ration.allowed_from_ns + self._context.quorums.f * self._price_ns)
 
     def on_tick(self, backlog_ns: int) -> None:
         """Check whether a wait that is still going on is too long, once everything received by then has been read."""

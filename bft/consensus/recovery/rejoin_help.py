@@ -37,6 +37,7 @@ from dataclasses import dataclass, field
 
 from bft.consensus.context import CurrentView, ReplicaContext
 from bft.consensus.effects import ViewChangeCause
+from bft.consensus.ration import Ration
 from bft.consensus.view_change import ViewChanges
 from bft.protocol.messages import Authenticated, QueryStable, ReplicaId, Seq, Status, View, ViewChange
 
@@ -186,7 +187,8 @@ class AmnesiacHelper:
         self._context = context
         self._current = current
         self._grants: dict[ReplicaId, Grant] = {}  # the latest for each peer
-        self._repaid_ns: dict[ReplicaId, int] = {}  # when each peer will have earned all of its grants back, monotonic
+        saved_ns = (context.parameters.thresholds.rejoin_grants_max - 1) * context.parameters.rejoin_interval_ns
+        self._rations = [Ration(saved_ns) for _ in range(context.quorums.n)]  # of grants, by peer
         self._postponed_ns: dict[ReplicaId, int] = {}  # by peer whose latest query got no grant: when it will get one
         self._failed: dict[ReplicaId, tuple[View, int]] = {}  # by peer that gets no help: the view, and when it asked
         self._unasked: dict[ReplicaId, list[int]] = {}  # by primary: since when, monotonic, and how many batches
@@ -214,7 +216,7 @@ class AmnesiacHelper:
             self._postponed_ns[sender] = now_ns + wait_ns
         else:
             self._grants[sender] = Grant(query.until, query.above, now_ns)
-            self._repaid_ns[sender] = max(now_ns, self._repaid_ns.get(sender, now_ns)) + parameters.rejoin_interval_ns
+            self._rations[sender].spend(parameters.rejoin_interval_ns, now_ns)
 
     def wait_ns(self, peer: ReplicaId, now_ns: int) -> int:
         """Return how much longer the peer has to wait for the grant that it last asked for, or 0."""
@@ -230,9 +232,7 @@ class AmnesiacHelper:
         # If it could spend its savings before they have shrunk again, each outage would be twice as long as the last.
         if not is_calm:
             return max(0, self._grants[peer].since_ns + parameters.rejoin_interval_ns - now_ns)
-        debt_ns = self._repaid_ns[peer] - now_ns
-        debt_max_ns = (parameters.thresholds.rejoin_grants_max - 1) * parameters.rejoin_interval_ns
-        return max(0, debt_ns - debt_max_ns)
+        return self._rations[peer].wait_ns(now_ns)
 
     # --- batches up to H
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from bft.consensus.ration import Ration
 from bft.consensus.scheduling.cost import Estimate, Tenant, pace_ns
 from bft.consensus.scheduling.request_pool import RequestPool
 from bft.protocol import footprint
@@ -57,28 +58,28 @@ class RelayBudget:
 
     The backup stays within this budget.  The primary enforces a budget that is a third larger and tolerates longer
     bursts.  A correct primary therefore accepts every relay from a correct backup, while a faulty backup gains little
-    more.  The algorithm is a leaky bucket (virtual scheduling, ITU-T I.371).
+    more.
     """
 
     def __init__(self, timeout_ns: int, *, at_primary: bool) -> None:
         self._timeout_ns = timeout_ns * 3 // 4 if at_primary else timeout_ns
-        self._burst_ns = timeout_ns * 3 // 4 if at_primary else timeout_ns // 4
-        self._paid_until_ns = {True: 0, False: 0}  # monotonic, by whether the requests are small
+        burst_ns = timeout_ns * 3 // 4 if at_primary else timeout_ns // 4
+        self._rations = {True: Ration(burst_ns), False: Ration(burst_ns)}  # by whether the requests are small
 
     def allowed_from_ns(self, estimate: Estimate) -> int:
         """Return the monotonic time from which a request with this estimate may be relayed."""
-        return self._paid_until_ns[estimate.is_small] - self._burst_ns
+        return self._rations[estimate.is_small].allowed_from_ns
 
     def charge(self, estimate: Estimate, now_ns: int) -> int:
         """Charge a relay to the budget and return when it is paid off, which is later the more was relayed recently."""
         is_small = estimate.is_small
         pause_ns = pace_ns(estimate.cost, self._timeout_ns) // (TENANTS if is_small else 1)
-        self._paid_until_ns[is_small] = max(self._paid_until_ns[is_small], now_ns) + pause_ns
-        return self._paid_until_ns[is_small]
+        self._rations[is_small].spend(pause_ns, now_ns)
+        return self._rations[is_small].full_from_ns
 
     def refund(self, estimate: Estimate, now_ns: int) -> None:
         """Refund the latest request of this size, which was executed before its relay was due.
 
         The next request then does not have to wait.
         """
-        self._paid_until_ns[estimate.is_small] = now_ns
+        self._rations[estimate.is_small].refill(now_ns)

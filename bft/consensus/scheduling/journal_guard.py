@@ -24,6 +24,7 @@ ration, because paying off one of them would otherwise hold up the small ones fo
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
+from bft.consensus.ration import Ration
 from bft.consensus.scheduling.cost import Tenant
 from bft.protocol.parameters import SECOND
 
@@ -50,7 +51,7 @@ def owner_of(account: Tenant) -> Tenant:
     return account.removesuffix(OF_ADMINISTRATORS).removesuffix(OF_RENEWALS)
 
 
-class _Ration(NamedTuple):
+class _RationKey(NamedTuple):
     tenant: Tenant
     name: str | None  # None for the one that the tenant's clients share
     is_large: bool
@@ -70,7 +71,7 @@ class JournalGuard:
         self._debts: dict[Tenant, float] = {}
         self._refilled_ns = 0
         self._burst_ns: Final = _paid_in_ns(max(_RATION_BYTES_MIN, size_bytes // _RATION_PART))
-        self._paid_until_ns: dict[_Ration, int] = {}
+        self._rations: dict[_RationKey, Ration] = {}
         self._pruned_ns = 0
 
     def on_executed(self, size: int, shares: Callable[[], Iterable[tuple[Tenant, int]]], now_ns: int) -> None:
@@ -105,15 +106,16 @@ class JournalGuard:
             return True
         if now_ns >= self._pruned_ns + _PRUNED_EVERY_NS:
             self._pruned_ns = now_ns
-            self._paid_until_ns = {ration: at_ns for ration, at_ns in self._paid_until_ns.items() if at_ns > now_ns}
-        own = _Ration(tenant, name, is_large=size > _LARGE_BYTES)
-        shared = own._replace(name=None)
-        own_ns = max(now_ns, self._paid_until_ns.get(own, 0))
-        shared_ns = max(now_ns, self._paid_until_ns.get(shared, 0))
-        if max(own_ns, shared_ns) > now_ns + self._burst_ns:
+            self._rations = {key: ration for key, ration in self._rations.items() if ration.full_from_ns > now_ns}
+        own_key = _RationKey(tenant, name, is_large=size > _LARGE_BYTES)
+        shared_key = own_key._replace(name=None)
+        own = self._rations.get(own_key) or Ration(self._burst_ns)
+        shared = self._rations.get(shared_key) or Ration(self._burst_ns)
+        if own.wait_ns(now_ns) or shared.wait_ns(now_ns):
             return False
-        self._paid_until_ns[own] = own_ns + _paid_in_ns(size)
-        self._paid_until_ns[shared] = shared_ns + _paid_in_ns(size) // RATIONS_PER_TENANT
+        own.spend(_paid_in_ns(size), now_ns)
+        shared.spend(_paid_in_ns(size) // RATIONS_PER_TENANT, now_ns)
+        self._rations |= {own_key: own, shared_key: shared}  # only now, so that refused names use no memory
         return True
 
     def throttled(self, now_ns: int) -> list[Tenant]:

@@ -91,7 +91,7 @@ class Turns:
     def _throttled_until_ns(self, account: Account) -> int:
         if account.replica is None:
             return self._shares.throttled_until_ns(account.name)
-        return account.allowance.throttled_until_ns
+        return account.allowance.allowed_from_ns
 
     # --- peers
 
@@ -99,7 +99,7 @@ class Turns:
         """Serve the peers.  Once served, a peer may use its whole budget, since a round per frame would cost more."""
         budgets: deque[tuple[Account, int]] = deque()
         for account in self._accounts.ready_peers:
-            if account.allowance.throttled_until_ns <= self._now_ns:
+            if account.allowance.allowed_from_ns <= self._now_ns:
                 budgets.append((account, PEER_NS))
         while budgets:
             account, left_ns = budgets.popleft()

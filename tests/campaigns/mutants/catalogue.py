@@ -51,6 +51,7 @@ _REQUEST_TIMERS = "bft/consensus/liveness/request_timers.py"
 _SUSPICION = "bft/consensus/liveness/suspicion.py"
 _REJOIN_HELP = "bft/consensus/recovery/rejoin_help.py"
 _COMPLAINTS = "bft/consensus/liveness/complaints.py"
+_RATION = "bft/consensus/ration.py"
 _TERMS = "bft/consensus/liveness/terms.py"
 _POLICY = "bft/execution/governance/policy.py"
 _IN_FORCE = "bft/execution/in_force.py"
@@ -1024,14 +1025,14 @@ MUTANTS = (
     Mutant(
         "help with a lost disk cannot be saved up",
         _REJOIN_HELP,
-        "(parameters.thresholds.rejoin_grants_max - 1) *",
+        "(context.parameters.thresholds.rejoin_grants_max - 1) *",
         "0 *",
     ),
     Mutant(
-        "help with a lost disk can be saved up without limit",
-        _REJOIN_HELP,
-        "max(now_ns, self._repaid_ns.get(sender, now_ns))",
-        "self._repaid_ns.get(sender, now_ns)",
+        "ration: any amount can be saved up",
+        _RATION,
+        "max(self.allowed_from_ns, now_ns - self.saved_ns)",
+        "self.allowed_from_ns",
     ),
     Mutant(
         "help with a lost disk covers any later view",
@@ -1134,7 +1135,7 @@ MUTANTS = (
         "if self._worked_ns >= 1.5 * self._term_ns:",
         "if False:",
     ),
-    Mutant("terms: there is no ration", _TERMS, "= paid_until_ns + price_ns", "= None"),
+    Mutant("terms: there is no ration", _TERMS, "self._ration.spend(self._price_ns, now_ns)", "pass"),
     Mutant("terms: a primary gets no fair start", _TERMS, " + self._timeout_ns * tenants // TENANTS", ""),
     Mutant(
         "terms: a view that is not anchored is left by complaint",

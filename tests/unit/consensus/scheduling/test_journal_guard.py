@@ -95,4 +95,4 @@ def test_a_small_call_is_admitted_right_after_a_flood_of_large_ones(guard):
 
 def test_expired_rate_limit_entries_are_removed(guard):
     rationed(guard, 700, names=100_000)
-    assert len(guard._paid_until_ns) < 1000
+    assert len(guard._rations) < 1000

@@ -142,7 +142,6 @@ class JournalReceipts:
 
         what = f"offset {offset}"
         fields = (next(self._nonces), offset, topic_prefix)
-        # A replica whose wire version is too old for a user does not support the version of execution in force either.
         question = AskUserReceipt(*fields, user) if user else AskEventReceipt(*fields)
         got = await self._get(question, take, what, wait_policy)
         if isinstance(got, Unproven):

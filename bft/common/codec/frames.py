@@ -64,12 +64,6 @@ def introduced_in(message: FrameMessage) -> int:
     return INTRODUCED_IN[frame_type(message)]
 
 
-def version_notice(version: int) -> bytes:
-    """Return a HEARTBEAT frame that claims wire version `version`.  Every release rejects it, citing the version."""
-    body = pack(())
-    return _pack_head(len(body) + VERSION_AND_TYPE, version, MessageType.HEARTBEAT) + body
-
-
 def _signed_all(statements: tuple[Authenticated[Any], ...]) -> tuple[tuple[bytes, bytes], ...]:
     return tuple([(s.payload, s.signature) for s in statements])
 

@@ -6,19 +6,18 @@ the wire version that introduced its type.  A frame therefore has the same bytes
 The dialling side offers its versions through TLS ALPN, and the listener selects the newest one that it also supports.
 The handshake authenticates both the offer and the selection, so a man in the middle who modifies either one breaks the
 connection.  Each connection negotiates separately and is never retried with a lower offer, so a faulty peer can
-downgrade only its own connections.  Release 0.1 neither offers nor selects anything, so it is refused.
+downgrade only its own connections.  An end that offers or selects nothing is refused.
 """
 
 from typing import Final
 
 from bft.common.codec.wire import MessageType
 
-FIRST_WIRE_VERSION: Final = 10  # no longer negotiated, but still in the header of each type that release 0.1 had
-WIRE_VERSIONS: Final = (14, 13, 12)  # newest first; they came with 0.5.0, 0.4.0 and 0.3.0
-DECLINES_SINCE: Final = 14  # an older client would report a replica that declines a fast read as a liar
+FIRST_WIRE_VERSION: Final = 10  # in the header of each type that `_LATER_TYPES` does not list
+WIRE_VERSIONS: Final = (14,)  # those that are negotiated, newest first; 14 was released with 0.5.0
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 
-# Each type that release 0.1 does not have, with its wire version.
+# The wire version that introduced each later type.  Receivers check it in every frame, so it never changes.
 _LATER_TYPES: Final[dict[int, int]] = {
     MessageType.COMPLAINT: 11,
     MessageType.VIEW_CHANGE_ACK: 11,

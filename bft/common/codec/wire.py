@@ -13,7 +13,7 @@ from bft.errors import InvalidMessage
 class MessageType(IntEnum):
     """The number that identifies a message, used as the frame type and included in a statement's signature.
 
-    A type that was added after release 0.1 must also be listed with its wire version in `bft.common.codec.versions`.
+    A new type must also be listed with its wire version in `bft.common.codec.versions`.
     """
 
     REQUEST = 1

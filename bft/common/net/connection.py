@@ -30,7 +30,7 @@ from bft.common.codec import (
     decode_body,
     encode_frame,
 )
-from bft.common.codec.frames import VERSION_OFFSET, version_notice
+from bft.common.codec.frames import VERSION_OFFSET
 from bft.common.codec.sizes import EPOCH_PROOFS
 from bft.common.codec.versions import UPGRADE_ADVICE, WIRE_VERSIONS, agreed_version
 from bft.common.config import Address, ClusterConfig
@@ -264,9 +264,6 @@ class TlsConnection:
         """Return the wire version that the handshake selected.  Raises ConnectionRefused if there is none."""
         version = agreed_version(self._tls.selected_alpn_protocol())
         if version is None:
-            # The other end may take this one for release 0.1, and would otherwise only see a closed connection.
-            oldest = min(WIRE_VERSIONS)
-            self._enqueue(version_notice(oldest))
             supported = " or ".join(map(str, WIRE_VERSIONS))
             raise ConnectionRefused(
                 f"no common wire version: this end requires version {supported}, but the other end runs "

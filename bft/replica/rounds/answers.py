@@ -32,7 +32,6 @@ from bft.common.codec import (
     Resume,
     Watch,
 )
-from bft.common.codec.versions import DECLINES_SINCE
 from bft.consensus.events import Event, Instant, ReleaseCheckpoint
 from bft.consensus.replica import Replica
 from bft.execution.journal.archived import Archived
@@ -212,7 +211,7 @@ class Answers:
             client=remote.key,
             client_name=remote.subject.name,
             budget=self._result_bytes_max,
-            wall_ns=wall_ns if connection.transport.wire_version >= DECLINES_SINCE else 0,
+            wall_ns=wall_ns,
         )
         sent = tuple(results if query.in_full else map(abridge, results))
         self._outgoing.answer(connection, QueryAnswer(query.nonce, self._core.last_executed, sent))

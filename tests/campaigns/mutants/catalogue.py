@@ -2734,12 +2734,6 @@ MUTANTS = (
         "if True:",
     ),
     Mutant(
-        "wire: an end without a common version closes without a notice",
-        _CONNECTION,
-        "self._enqueue(version_notice(oldest))",
-        "pass",
-    ),
-    Mutant(
         "wire: a broadcast ignores the peers' versions",
         _OUTGOING,
         " or connection.transport.wire_version < version",

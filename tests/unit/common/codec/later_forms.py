@@ -1,4 +1,4 @@
-"""Two message types that exist only in tests, as if wire version 13 had added them."""
+"""Two message types that exist only in tests, as if wire version 15 had added them."""
 
 from enum import IntEnum
 from typing import Annotated, Any, cast
@@ -7,7 +7,7 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from bft.common.codec import Examine, MessageType, bodies, frames, statements
+from bft.common.codec import Examine, MessageType, bodies, frames, statements, versions
 from bft.common.codec.flat import DECLARATIONS, Channel, Declaration, at_most
 from bft.common.codec.shapes import DIGEST, NATURAL, Shape, array
 from bft.common.codec.versions import INTRODUCED_IN
@@ -37,13 +37,14 @@ _SHAPE = Shape("short new-view", view=NATURAL, view_changes=array(DIGEST, 0, 4),
 
 
 def add_later_forms(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Register both message types with the codec until the test ends."""
+    """Register the wire version and both message types with the codec until the test ends."""
 
     def enter(table: Any, key: object, value: object) -> None:
         monkeypatch.setitem(table, key, value)
 
+    monkeypatch.setattr(versions, "WIRE_VERSIONS", (15, 14))
     for kind in LaterType:
-        enter(INTRODUCED_IN, kind, 13)
+        enter(INTRODUCED_IN, kind, 15)
 
     declaration = Declaration(ExamineTenant, cast("MessageType", LaterType.EXAMINE_TENANT), Channel.CLIENT, None, None)
     enter(frames._FIELDS, ExamineTenant, (declaration.kind, astuple))

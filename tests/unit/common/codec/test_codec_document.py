@@ -54,7 +54,8 @@ def test_every_message_type_is_documented_with_its_number(kind):
 
 @pytest.mark.parametrize("version", WIRE_VERSIONS)
 def test_every_wire_version_is_documented_with_its_alpn_name(version):
-    assert f"\n| {version} | `bft/{version}` |" in DOCUMENT.read_text()
+    assert f"\n| {version} |" in DOCUMENT.read_text()
+    assert f"`bft/{version}`" in DOCUMENT.read_text()
 
 
 @pytest.mark.parametrize("n", [4, 7, 13])

@@ -35,18 +35,18 @@ def test_only_message_types_from_release_0_1_have_wire_version_10():
 
 
 def test_the_newest_version_is_preferred(later_forms):
-    assert alpn_protocols() == ["bft/14", "bft/13", "bft/12"]
+    assert alpn_protocols() == ["bft/15", "bft/14"]
 
 
 @pytest.mark.parametrize(
     ("selected", "version"),
-    [("bft/12", 12), ("bft/11", None), (None, None), ("bft/14", 14), ("bft/15", None), ("h2", None), ("", None)],
+    [("bft/13", None), (None, None), ("bft/14", 14), ("bft/15", None), ("h2", None), ("", None)],
 )
 def test_the_negotiated_alpn_name_determines_the_wire_version(selected, version):
     assert agreed_version(selected) == version
 
 
-@pytest.mark.parametrize("wire_version", [12, 13])
+@pytest.mark.parametrize("wire_version", [14, 15])
 def test_an_old_message_type_is_unchanged_and_accepted_by_newer_wire_versions(later_forms, wire_version):
     frame = encode_frame(OLD)
     assert frame == bytes.fromhex("0000000a 0a 3d 93 01 02 c403") + b"key"
@@ -55,12 +55,12 @@ def test_an_old_message_type_is_unchanged_and_accepted_by_newer_wire_versions(la
 
 def test_an_extended_message_is_rejected_on_an_older_wire_version(later_forms):
     frame = encode_frame(NEW)
-    assert received(frame, 13) == NEW
-    with pytest.raises(InvalidMessage, match=r"version 13.*version 12: upgrade"):
-        received(frame, 12)
+    assert received(frame, 15) == NEW
+    with pytest.raises(InvalidMessage, match=r"version 15.*version 14: upgrade"):
+        received(frame, 14)
 
 
-@pytest.mark.parametrize(("message", "claimed", "wire_version"), [(NEW, 12, 12), (NEW, 10, 13), (OLD, 12, 12)])
+@pytest.mark.parametrize(("message", "claimed", "wire_version"), [(NEW, 14, 14), (NEW, 10, 15), (OLD, 14, 14)])
 def test_a_frame_version_must_match_the_version_of_its_message_type(later_forms, message, claimed, wire_version):
     with pytest.raises(InvalidMessage, match="must have wire version"):
         received(with_version(encode_frame(message), claimed), wire_version)

@@ -14,11 +14,10 @@ from bft_crypto import tls
 from tests.integration.harness import replica_config, replica_identity
 from tests.unit.common.codec.later_forms import SHORT_NEW_VIEW_BOUND
 
-NEW = ("bft/14", "bft/13", "bft/12")  # this release
+NEW = ("bft/15", "bft/14")  # a release that has the forms of `later_forms`
+RELEASE_0_5 = ("bft/14", "bft/13", "bft/12")
 RELEASE_0_4 = ("bft/13", "bft/12", "bft/11")
-RELEASE_0_3 = ("bft/12", "bft/11")
-RELEASE_0_2 = ("bft/11", "bft/10")
-RELEASE_0_1 = ()  # does not use ALPN
+WITHOUT_ALPN = ()
 ANY_PORT = Address("127.0.0.1", 0)
 
 

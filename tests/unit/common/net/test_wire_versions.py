@@ -12,16 +12,15 @@ from structlog.testing import capture_logs
 from bft.client._direct.admin_connection import connected
 from bft.common.codec import MessageType, encode_frame
 from bft.common.codec.auth import Authenticator
-from bft.common.codec.frames import version_notice
 from bft.common.codec.signer import KeySigner
 from bft.common.config import Address
 from bft.protocol.messages import FetchBatches
 from tests.integration.fake_replicas import until
 from tests.integration.harness import identity_of, make_cluster, replica_config, running
 from tests.unit.common.codec.later_forms import ShortNewView, add_later_forms
-from tests.unit.common.net.ends import NEW, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, End
+from tests.unit.common.net.ends import NEW, RELEASE_0_4, RELEASE_0_5, WITHOUT_ALPN, End
 
-LATER = ("bft/15", "bft/14")
+LATER = ("bft/16", "bft/15")
 OLD_FORM = encode_frame(FetchBatches(7))
 
 
@@ -57,15 +56,12 @@ def short_new_view(end: End) -> Any:
 @pytest.mark.parametrize(
     ("offered", "known", "agreed"),
     [
-        (NEW, NEW, 14),
-        (NEW, RELEASE_0_3, 12),
-        (RELEASE_0_3, NEW, 12),
-        (NEW, RELEASE_0_4, 13),
-        (RELEASE_0_4, NEW, 13),
-        (LATER, NEW, 14),
-        (NEW, LATER, 14),
-        (NEW[::-1], NEW, 14),
-        (("bft/12",), NEW, 12),
+        (NEW, NEW, 15),
+        (NEW, RELEASE_0_5, 14),
+        (RELEASE_0_5, NEW, 14),
+        (LATER, NEW, 15),
+        (NEW, LATER, 15),
+        (NEW[::-1], NEW, 15),
     ],
 )
 async def test_both_ends_use_the_newest_version_that_both_speak(directory, offered, known, agreed):
@@ -82,13 +78,13 @@ async def test_status_shows_that_peers_and_admins_negotiated_the_newest_version(
         async with connected(node.config.cluster, 0, identity_of(directory, "admin")):
             await until(lambda: node.rounds.connections.of_clients)
             status = node.status()
-    assert [peer["wire_version"] for peer in status["peers"]] == [14, None, None]
-    assert status["client_wire_versions"] == {"14": 1}
+    assert [peer["wire_version"] for peer in status["peers"]] == [15, None, None]
+    assert status["client_wire_versions"] == {"15": 1}
 
 
 async def test_a_peer_with_an_older_version_affects_only_its_own_connection(directory):
     listener = End(directory, 1, NEW)
-    diallers = [End(directory, 0, NEW), End(directory, 3, ("bft/12",)), End(directory, 2, NEW)]
+    diallers = [End(directory, 0, NEW), End(directory, 3, RELEASE_0_5), End(directory, 2, NEW)]
     async with listener.listening() as address:
         for dialler in diallers:
             await dialler.dial(address, 1)
@@ -96,7 +92,7 @@ async def test_a_peer_with_an_older_version_affects_only_its_own_connection(dire
         agreed = {each.remote.replica: each.wire_version for each in listener.connections}
         for dialler in diallers:
             dialler.close()
-    assert agreed == {0: 14, 3: 12, 2: 14}
+    assert agreed == {0: 15, 3: 14, 2: 15}
 
 
 # --- a man in the middle
@@ -104,7 +100,7 @@ async def test_a_peer_with_an_older_version_affects_only_its_own_connection(dire
 
 def _alpn_extension(hello: bytes) -> int:
     """Where the ALPN extension begins in a ClientHello: type, length, and length of the list precede the names."""
-    return hello.index(b"\x06bft/14") - 6
+    return hello.index(b"\x06bft/15") - 6
 
 
 def _without_offer(hello: bytes) -> bytes:
@@ -121,7 +117,7 @@ def _without_offer(hello: bytes) -> bytes:
 
 
 def _with_lower_offer(hello: bytes) -> bytes:
-    return hello.replace(b"bft/14", b"bft/09")
+    return hello.replace(b"bft/15", b"bft/09")
 
 
 @asynccontextmanager
@@ -148,7 +144,7 @@ async def man_in_the_middle(target: Address, edit: Callable[[bytes], bytes]) -> 
         await done.wait()
 
 
-@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/13")])
+@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/14")])
 async def test_the_handshake_fails_if_the_offered_versions_are_tampered_with(directory, edit, selected):
     dialler = End(directory, 0, NEW)
     listener = End(directory, 1, NEW)
@@ -167,7 +163,7 @@ async def test_a_proxy_that_changes_nothing_does_not_lower_the_version(directory
         await dialler.dial(address, 1)
         dialler.close()
     assert dialler.connection.was_open
-    assert dialler.connection.wire_version == 14
+    assert dialler.connection.wire_version == 15
 
 
 async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_handshakes(directory):
@@ -181,7 +177,7 @@ async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_ha
     peer = config.cluster.replicas[1].peer
     async with await asyncio.start_server(hang_up, peer.host, peer.port), running(config):
         await until(lambda: len(offers) >= 3)
-    assert all(b"\x06bft/14\x06bft/13\x06bft/12" in offer for offer in offers[:3])
+    assert all(b"\x06bft/15\x06bft/14" in offer for offer in offers[:3])
 
 
 # --- a newer message type
@@ -199,26 +195,26 @@ async def test_upgraded_peers_can_exchange_and_verify_a_newer_message_type(direc
 
 
 async def test_a_newer_message_type_is_never_sent_to_an_older_peer(directory):
-    async with pair(directory, NEW, RELEASE_0_3) as (dialler, listener):
+    async with pair(directory, NEW, RELEASE_0_5) as (dialler, listener):
         dialler.say(encode_frame(short_new_view(dialler)), OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
         assert [kind for kind, _ in listener.frames] == [MessageType.FETCH_BATCHES]
 
 
 async def test_a_frame_above_the_agreed_version_closes_the_connection(directory):
-    async with pair(directory, ("bft/12",), NEW) as (dialler, listener):
+    async with pair(directory, RELEASE_0_5, NEW) as (dialler, listener):
         dialler.connection._enqueue(encode_frame(short_new_view(dialler)))
         dialler.say(OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
         assert not listener.frames
-        assert "wire version 13" in listener.connection.reason
+        assert "wire version 15" in listener.connection.reason
 
 
 # --- no common version
 
 
 @pytest.mark.parametrize("port", ["listen_peer", "listen_client"])
-@pytest.mark.parametrize("offered", [RELEASE_0_1, RELEASE_0_2, ("bft/99",)])
+@pytest.mark.parametrize("offered", [WITHOUT_ALPN, RELEASE_0_4, ("bft/99",)])
 async def test_a_replica_rejects_and_logs_connections_without_a_common_version(tmp_path, offered, port):
     make_cluster(tmp_path, durability="memory")
     config = replica_config(tmp_path, 1)
@@ -229,13 +225,13 @@ async def test_a_replica_rejects_and_logs_connections_without_a_common_version(t
             reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
             heard = await reader.read(64)
             writer.transport.abort()
-            assert heard == version_notice(12)
+            assert not heard
             await until(lambda: any(each["event"] == "connection refused" for each in logs))
     (reason,) = [each["reason"] for each in logs if each["event"] == "connection refused"]
-    assert "requires version 14 or 13 or 12, but the other end runs a release without it" in reason
+    assert "requires version 14, but the other end runs a release without it" in reason
 
 
-@pytest.mark.parametrize("known", [RELEASE_0_1, RELEASE_0_2, ("bft/99",)])
+@pytest.mark.parametrize("known", [WITHOUT_ALPN, RELEASE_0_4, ("bft/99",)])
 async def test_dialling_a_peer_without_a_common_version_fails_and_suggests_upgrading(directory, known):
     async with pair(directory, NEW, known) as (dialler, _):
         assert not dialler.connection.was_open

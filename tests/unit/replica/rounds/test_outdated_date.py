@@ -4,7 +4,6 @@ import pytest
 
 from bft import kv
 from bft.common.codec import Query, QueryAnswer, Replies
-from bft.common.codec.versions import DECLINES_SINCE
 from bft.execution.reads import DATE_AGE_MAX_NS
 from bft.protocol.contract.results import DECLINED, encode_ok, has_code, is_ok
 from bft.protocol.messages import Request, RequestKind
@@ -32,9 +31,8 @@ def idle() -> Machine:
     return machine
 
 
-def answers(machine: Machine, *operations: bytes, wire_version: int = DECLINES_SINCE) -> tuple[bytes, ...]:
+def answers(machine: Machine, *operations: bytes) -> tuple[bytes, ...]:
     ada = machine.client()
-    ada.wire_version = wire_version
     ada.say(Query(1, operations))
     machine.run()
     (answer,) = ada.heard(QueryAnswer)
@@ -60,10 +58,6 @@ def test_the_other_queries_of_the_same_message_are_answered(idle):
 
 def test_a_client_without_the_role_is_refused_and_has_nothing_to_order(idle):
     assert has_code(answers(idle, Almanac.guarded_year.encode())[0], DENIED)
-
-
-def test_a_client_of_the_previous_release_is_never_declined(idle):
-    assert is_ok(answers(idle, DATE, wire_version=DECLINES_SINCE - 1)[0])
 
 
 def test_a_declined_query_does_not_count_as_a_failure(idle):

@@ -23,16 +23,17 @@ def later_forms(monkeypatch):
 def test_the_wire_version_of_a_peer_comes_from_the_outbound_connection():
     machine = Machine()
     connections = machine.rounds.connections
-    machine.outbound[0].wire_version = 12
-    machine.inbound[2].wire_version = 12
+    machine.outbound[0].wire_version = 15
+    machine.inbound[2].wire_version = 15
     connections.close(connections.outbound[3])
-    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [12, 14, None]
+    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [15, 14, None]
 
 
 def test_a_newer_message_format_is_dropped_only_for_old_peers():
     machine = Machine()
     outgoing = machine.rounds.outgoing
-    machine.outbound[0].wire_version = 12
+    machine.outbound[2].wire_version = 15
+    machine.outbound[3].wire_version = 15
     outgoing.dropped.clear()
     outgoing.send((0, 2, 3), NEW_FORM)
     outgoing.send((0, 2, 3), OLD_FORM)
@@ -42,7 +43,7 @@ def test_a_newer_message_format_is_dropped_only_for_old_peers():
     assert outgoing.dropped == {0: 1}
 
 
-@pytest.mark.parametrize(("wire_version", "carried"), [(12, [OLD_FORM]), (13, [NEW_FORM, OLD_FORM])])
+@pytest.mark.parametrize(("wire_version", "carried"), [(14, [OLD_FORM]), (15, [NEW_FORM, OLD_FORM])])
 def test_a_simulated_connection_carries_only_messages_that_its_wire_version_supports(wire_version, carried):
     on_flush = Mock()
     transport = SimulatedTransport(symbolic_replica(0), 0, on_read=Mock(), on_flush=on_flush, on_close=Mock())

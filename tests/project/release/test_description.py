@@ -9,7 +9,7 @@ from hatchling.plugin.manager import PluginManager
 from markdown_it import MarkdownIt
 
 from deploy.description import description
-from tests.project.release.runner import ROOT
+from tests.e2e.harness import ROOT
 
 REPOSITORY = "https://example.org/bft"
 README = (ROOT / "README.md").read_text()

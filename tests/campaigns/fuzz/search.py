@@ -112,15 +112,6 @@ class Run:
         self._settle()
         self._replicas.until_checkpoint()
 
-    def tour(self) -> None:
-        """Make each kind of call and take each kind of step, in a much shorter history.  Raises Violation."""
-        self._set_policy([("access-control",), ("grant", _WRITER, "root")])
-        for action in self._weights:
-            self._order([self._call_of(action, _WRITER)])
-        self._advance_release()
-        for step in self._steps():
-            step()
-
     def _steps(self) -> dict[Callable[[], None], float]:
         """Return the weight of each step."""
         return {

@@ -512,8 +512,21 @@ class Outcome(Struct, frozen=True, dict=True):
     seq: Seq  # the batch that executed the request
     status: ReplyStatus
     results: tuple[bytes, ...]  # one per operation, or fewer if execution stopped at result_bytes_max
-    name: str  # the certified name of the session in which the request executed; empty unless EXECUTED
+    name: str  # the certified name of the session in which the request executed, or empty if it did not
     time_ns: int  # the time of the batch at ``seq`` on the primary's wall clock, in ns since 1970
+
+    @property
+    def is_unanswered_query(self) -> bool:
+        """Whether this is the placeholder stored for a query.  Other discarded results have no client name."""
+        return self.status is ReplyStatus.RESULT_DISCARDED and bool(self.name)
+
+    @property
+    def is_release_switch(self) -> bool:
+        """Whether this answers the READY that put a release in force.  The result is then the `UpgradeCommand`.
+
+        No other request has a result although it has no session.
+        """
+        return self.status is ReplyStatus.UNKNOWN_SESSION and bool(self.results)
 
     @_Cached
     def result_bytes(self) -> int:

@@ -1,4 +1,4 @@
-"""Measure several points, each repeatedly.  `--vary`, the suite, the attacks and the growth all use this mechanism."""
+"""Measure several points, each repeatedly.  `--vary`, the suite and the attacks all use this mechanism."""
 
 import time
 from collections.abc import Mapping, Sequence

@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from bft.cli.options import PATH, Real, cluster_option, require_linux
-from bft.cli.output import Group, examples, print_json, print_table, warn
+from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_crypto.extras import installation_advice
 
@@ -481,44 +481,6 @@ def scale(
     figures = document.figures
     rows = [(title, *(rate(found[name]) for found in figures.values())) for name, title in ROWS.items()]
     print_table(("", *(f"{system}#" for system in figures)), rows)
-    click.echo(f"results in {directory}")
-
-
-@bench.command(epilog=examples("bft bench growth", "bft bench growth -n 4 -n 16"))
-@click.option(
-    "--replicas",
-    "-n",
-    "sizes",
-    multiple=True,
-    default=(4, 7, 10, 13, 16),
-    type=_REPLICAS,
-    help="A cluster size to measure. May be repeated.  [default: 4, 7, 10, 13 and 16]",
-)
-@OUT_OPTION
-@JSON_OPTION
-def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
-    """Measure and plot how the cost of a put and of a view change grows with the number of replicas.
-
-    Starts the clusters one after another on this machine, and kills the primary of each when its log is full. Exits
-    with 8 if a response is incorrect.
-
-    This command will be removed in 0.6. Use `bft bench run --vary replicas=4,7,10` instead.
-    """
-    _require_extra()
-    from bft_bench.reports import plots
-    from bft_bench.results import write_json
-    from bft_bench.suites.growth import measure, rows
-
-    warn("`bft bench growth` will be removed in 0.6; use `bft bench run --vary replicas=4,7,10` instead")
-    with results_directory(out) as directory:
-        document = asyncio.run(measure(sorted(set(sizes)), directory, print_step))
-        write_json(directory / "growth.json", document)
-        plots.growth(document.figures).savefig(directory / "growth.png")
-    if as_json:
-        print_json(msgspec.to_builtins(document))
-        return
-    figures = document.figures
-    print_table(("replicas", *(f"{found['replicas']}#" for found in figures)), list(rows(figures)))
     click.echo(f"results in {directory}")
 
 

@@ -217,18 +217,6 @@ def test_the_scale_benchmark_covers_a_restart_a_disk_loss_and_a_backup(tmp_path:
 
 
 @pytest.mark.slow
-def test_the_growth_benchmark_plots_costs_and_needs_one_view_change_per_failover(tmp_path: Path, scratch: Path) -> None:
-    with redirected() as printed:
-        ended = main.run(["bench", "growth", "-n", "4", "-n", "13", "--out", str(tmp_path / "out")])
-    assert ended == ExitCode.OK, printed()
-    four, thirteen = json.loads((tmp_path / "out" / "growth.json").read_text())["figures"]
-    assert (four["views"], thirteen["views"]) == (1, 1)
-    assert four["change_primary_kb"] < thirteen["change_primary_kb"] < 0.25 * 18_000  # 18 MB: whole NEW-VIEWs
-    assert (tmp_path / "out" / "growth.png").read_bytes().startswith(b"\x89PNG")
-    assert_nothing_is_left(scratch)
-
-
-@pytest.mark.slow
 def test_the_gateway_is_measured_and_its_revisions_are_checked(tmp_path: Path) -> None:
     assert run(tmp_path / "out", *SHORT, "--system", "gateway", "--reads", "0.5")["safe"]
 

@@ -252,4 +252,3 @@ def benchmarks(fields: Fields, directory: Path) -> None:
     fields.run("bench run", *light, "--reads", "0.5", "--out", directory / "run", varying=_MACHINE)
     fields.run("bench report", directory / "run", varying=_MACHINE)
     fields.run("bench scale", "--keys", 1000, "--duration", 1, "--out", directory / "scale", varying=_MACHINE)
-    fields.run("bench growth", "--replicas", 4, "--out", directory / "growth", varying=_MACHINE)

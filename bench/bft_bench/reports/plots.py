@@ -42,12 +42,6 @@ _BIN_WAVES_MIN: Final = 5
 _PERIOD_BINS_MIN: Final = 3
 _PAUSE_FACTOR: Final = 3
 _PANELS_MAX: Final = 12
-_GROWTH_PANELS: Final = (  # title, unit, and the label of each figure
-    ("A put: CPU time of the busiest thread", "us", {"lone_thread_us": "alone", "loaded_thread_us": "under load"}),
-    ("A lone put: bytes that the primary sends", "kB", {"lone_primary_kb": ""}),
-    ("A view change: CPU time of the busiest thread", "ms", {"change_thread_ms": ""}),
-    ("A view change: bytes that the new primary sends", "kB", {"change_primary_kb": ""}),
-)
 
 
 # --- one run
@@ -253,24 +247,6 @@ def _draw_distribution(axes: Axes, runs: Sequence[Result], look: Mapping[str, An
     axes.plot(total / (total - ranks), latencies[ranks], **look)
     if len(latencies) < total:
         axes.plot(total / (total - ranks[-1:]), latencies[-1:], color=look["color"], marker="x")
-
-
-def growth(figures: Sequence[Mapping[str, float]]) -> Figure:
-    """Plot the CPU time and bytes of a put and of a view change against the number of replicas."""
-    sizes = [found["replicas"] for found in figures]
-    figure = Figure(figsize=(10, 6.4), dpi=110, layout="constrained")
-    for axes, (title, unit, lines) in zip(figure.subplots(2, 2, sharex=True).flat, _GROWTH_PANELS, strict=True):
-        for (name, label), look in zip(lines.items(), _looks(), strict=False):
-            axes.plot(sizes, [found[name] for found in figures], label=label, **look)
-        if len(lines) > 1:
-            axes.legend(frameon=False, fontsize=9)
-        axes.set_title(title, loc="left", color=_INK, fontsize=10)
-        axes.set_ylabel(unit)
-        axes.set_ylim(bottom=0)
-        axes.set_xticks(sizes)
-        _style(axes)
-    figure.supxlabel("replicas", fontsize=10)
-    return figure
 
 
 def _main_variable(rows: Sequence[Row]) -> str:

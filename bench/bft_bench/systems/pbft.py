@@ -165,14 +165,10 @@ class PbftSystem(ManagedSystem):
 
     @contextlib.asynccontextmanager
     async def running_at_scale(self) -> AsyncIterator[SdkSession]:
-        async with self.running(), self.patient_session() as session:
+        """Run the cluster with a client that sends bundles, and whose calls outlast a restart or a view change."""
+        settings = ClientSettings(timeout_s=WAIT_MAX_S, bundles_max=16, bundle_operations_max=BUNDLE)
+        async with self.running(), self._connect("default", settings) as session:
             yield session
-
-    def patient_session(self) -> contextlib.AbstractAsyncContextManager[SdkSession]:
-        """Connect a client that sends bundles, and whose calls outlast a restart or a view change."""
-        return self._connect(
-            "default", ClientSettings(timeout_s=WAIT_MAX_S, bundles_max=16, bundle_operations_max=BUNDLE)
-        )
 
     @property
     def victim_directory(self) -> Path:

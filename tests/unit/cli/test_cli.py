@@ -60,7 +60,7 @@ WITHOUT_A_CLUSTER = {
     *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # use replica directories
     *("replica override", "replica ready"),  # likewise
     *("release", "member card", "receipt page", "replica execution-version", "replica check-service"),
-    *("sim", "bench growth", "bench report", "bench scale", "bench suite"),  # make their own clusters
+    *("sim", "bench report", "bench scale", "bench suite"),  # make their own clusters
 }
 
 
@@ -105,7 +105,7 @@ def test_two_different_clusters_on_one_command_line_are_refused(bft, cluster, co
     [
         *[(f"cluster {name}", "c") for name in ("up", "down", "restart", "reconfigure")],
         *[(f"replica {name}", "c") for name in ("run", "repair", "accept-results")],
-        *[(f"bench {name}", "") for name in ("run", "suite", "scale", "growth")],
+        *[(f"bench {name}", "") for name in ("run", "suite", "scale")],
         ("replica check-service", "shop:Shop"),
         ("cluster resume", "c --accept-results"),
         ("kv lock", "name --cluster c -- true"),

@@ -104,7 +104,7 @@ def check_previous(host: str, survey: Survey, *, execution: int) -> None:
         )
     if survey.previous_execution is None:
         raise EnvironmentFailure(
-            f"could not tell which versions of execution the previous version on {host} supports; it must be 0.4 or "
+            f"could not tell which versions of execution the previous version on {host} supports; it must be 0.5 or "
             f"later, so check what `{survey.previous}/bin/bft --version` prints there"
         )
     if survey.previous_execution < execution:

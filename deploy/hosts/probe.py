@@ -49,8 +49,6 @@ def _environment(link: str) -> str:
 
 def newest_execution(bft: Path) -> int | None:
     """Return the newest version of execution that a `bft` command supports, or None if it does not tell."""
-    if _output(bft, "--version").startswith("bft, version 0.4."):  # 0.4 has no command for this
-        return 4
     answer = _output(bft, "replica", "execution-version")
     return int(answer) if answer.isdecimal() else None
 

@@ -54,13 +54,9 @@ class Comparison(Struct, kw_only=True):
 
 
 def python_of(build: Path) -> Path:
-    """Return the Python interpreter for a checkout.  Raises ConfigurationError if it cannot run this benchmark."""
+    """Return the Python interpreter for a checkout.  Raises ConfigurationError if it is not one of bft."""
     if not (build / "bft" / "client").is_dir():
         raise ConfigurationError(f"{build} is not a checkout of this project: it has no bft/client directory")
-    if not (build / "bft" / "replica" / "__init__.py").exists():  # the benchmark imports the build's private modules
-        raise ConfigurationError(
-            f"cannot compare {build}: its modules are arranged as in 0.4 or earlier; run `bft bench run` in each build"
-        )
     own = build / ".venv" / "bin" / "python"
     return own.absolute() if own.exists() else Path(sys.executable)
 

@@ -11,29 +11,6 @@ from bft.ops.machines.hosts import AS_USER, BFT, CURRENT
 SERVICE_LINK: Final = CURRENT.with_name("service.zip")  # this and the next are also in the unit
 RELEASES: Final = CURRENT.with_name("releases")
 
-# 0.4 has no command for this check, so the fallback imports its private modules, which can no longer change.
-# It loads every release that the replicas keep, unless an override is to follow.
-_SCRIPT: Final = """\
-venv=$1 service=$2
-shift 2
-cd /
-case "$("$venv/bin/bft" --version)" in
-  "bft, version 0.4."*) ;;
-  *) exec "$venv/bin/bft" replica check-service "$service" "$@" ;;
-esac
-load() {
-  BFT_RELEASE_PATH=$1 "$venv/bin/python" -Ic 'import sys, bft.node, bft.releases.importer
-with bft.releases.importer.loaded(sys.argv[1]): pass' "$service"
-}
-load "$BFT_RELEASE_PATH"
-[ "$1" != --override ] || exit 0
-for directory; do
-  for kept in "$directory"/data/releases/*.zip; do
-    [ ! -e "$kept" ] || load "$kept"
-  done
-done
-"""
-
 
 def check_command(
     service: str,
@@ -44,9 +21,18 @@ def check_command(
     overriding: bool = False,
 ) -> list[str]:
     """Return the command that loads `release` and all that the replicas in `directories` still need."""
-    as_replica = [*AS_USER, "env", f"BFT_RELEASE_PATH={release}:{RELEASES}"]
+    # The user of the replicas may be unable to read the directory in which ssh or Ansible starts.
+    as_replica = [*AS_USER, "env", "--chdir=/", f"BFT_RELEASE_PATH={release}:{RELEASES}"]
     options = ["--override"] if overriding else []
-    return [*as_replica, "sh", "-ec", _SCRIPT, "sh", environment, service, *options, *map(str, directories)]
+    return [
+        *as_replica,
+        f"{environment}/bin/bft",
+        "replica",
+        "check-service",
+        service,
+        *options,
+        *map(str, directories),
+    ]
 
 
 def selected_release(host: str, service: str) -> str:

@@ -255,12 +255,8 @@ def test_the_probe_asks_an_installation_for_its_newest_version_of_execution():
     assert probe.newest_execution(Path(sys.executable).with_name("bft")) == NEWEST
 
 
-@pytest.mark.parametrize(("version", "execution"), [("0.4.0", 4), ("0.3.0", None)])
-def test_of_the_releases_without_that_command_the_probe_knows_only_0_4(tmp_path: Path, version, execution):
-    command = tmp_path / "bft"
-    command.write_text(f'#!/bin/sh\n[ "$1" = --version ] && echo "bft, version {version}"\n')
-    command.chmod(0o755)
-    assert probe.newest_execution(command) == execution
+def test_the_probe_reports_no_version_of_execution_for_a_missing_installation(tmp_path: Path):
+    assert probe.newest_execution(tmp_path / "bft") is None
 
 
 def test_only_an_approved_release_replaces_the_one_on_a_host(tmp_path: Path, monkeypatch):

@@ -159,10 +159,6 @@ class PbftSystem(ManagedSystem):
             sys.stderr.writelines(f"{line}\n" for line in lines if not line.startswith(("{", "error: ")))
             raise BehaviourFailed(reason)
 
-    async def kill(self, replica: int) -> None:
-        """Kill a replica with SIGKILL, and wait until its process is gone."""
-        await self._control_of(replica).send_signal(replica, signal.SIGKILL)
-
     @contextlib.asynccontextmanager
     async def running_at_scale(self) -> AsyncIterator[SdkSession]:
         """Run the cluster with a client that sends bundles, and whose calls outlast a restart or a view change."""
@@ -175,7 +171,7 @@ class PbftSystem(ManagedSystem):
         return self._replica_directory(_VICTIM) / "data"
 
     async def kill_victim(self, *, wipe: bool) -> None:
-        await self.kill(_VICTIM)
+        await self._control_of(_VICTIM).send_signal(_VICTIM, signal.SIGKILL)
         if wipe:
             await asyncio.to_thread(shutil.rmtree, self.victim_directory)
 

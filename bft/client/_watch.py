@@ -11,7 +11,7 @@ that the replica refuses as soon as it gets to it.
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
@@ -299,13 +299,8 @@ class ClientWatches:
     def __len__(self) -> int:
         return len(self._streams)
 
-    async def follow(
-        self, feed: Feed[T], since: int, *, progress: bool, until: Callable[[], Awaitable[bool]] | None = None
-    ) -> AsyncGenerator[T, None]:
-        """Yield the feed's changes, starting at position `since`, until the caller stops iterating.
-
-        `until` is called whenever changes have arrived. If it returns true, the iteration ends without them.
-        """
+    async def follow(self, feed: Feed[T], since: int, *, progress: bool) -> AsyncGenerator[T, None]:
+        """Yield the feed's changes, starting at position `since`, until the caller stops iterating."""
         if len(self._streams) >= self._watches_max:
             raise Overloaded(
                 f"this client has reached its limit of {self._watches_max} watches: close some, or raise watches_max"
@@ -315,8 +310,6 @@ class ClientWatches:
         try:
             while True:
                 changes = await stream.next(PROGRESS_S if progress else None)
-                if changes and until is not None and await until():
-                    return
                 if progress and not changes and stream.position > since:
                     since = stream.position
                     yield feed.progress(since - 1)

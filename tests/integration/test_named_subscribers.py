@@ -19,6 +19,7 @@ from tests.helpers.releases import code_digest
 from tests.integration.portals import MAPPING, gateway, portal
 
 POST = f"{Post.__module__}:Post"
+REMEDY = "naming a user requires version 4 of execution, so run `bft cluster upgrade`"
 
 
 async def test_a_user_gets_only_her_own_events_and_receipts_whatever_the_gateway_may_see(tmp_path, issuer):
@@ -56,26 +57,26 @@ async def test_the_blocking_client_sends_the_name(tmp_path):
         assert await client.service(Post).write("owner/alice") == await asyncio.to_thread(first_offset)
 
 
-async def test_running_subscriptions_are_judged_by_name_from_the_upgrade_on(
-    tmp_path, tmp_path_factory, monkeypatch, caplog
-):
+async def test_a_user_is_refused_with_the_remedy_until_version_4(tmp_path, tmp_path_factory, monkeypatch, issuer):
     code = tmp_path_factory.mktemp("code")  # an upgrade requires a release, and the tests are too large for one
     imports = "from bft.service import Context, ReadContext, Service, Topic, operation\n"
     (code / "post.py").write_text(imports + inspect.getsource(Post))
     monkeypatch.syspath_prepend(code)
     async with portal(tmp_path, 3, service="post:Post") as client:
-        own, foreign = [
-            client.subscribe("letters/owner%2Fcarol/", offset=1, user=user) for user in ("carol", "mallory")
-        ]
-        async with aclosing(own), aclosing(foreign):
-            before = await client.service(Post).write("owner/carol")
-            assert [(await anext(each)).offset for each in (own, foreign)] == [before, before]
-            assert caplog.text.count("run `bft cluster upgrade`") == 1
+        offset = await client.service(Post).write("owner/carol")
+        prefix = "letters/owner%2Fcarol/"
+        with pytest.raises(bft.ApplicationError, match=REMEDY):
+            await anext(client.subscribe(prefix, offset=1, user="carol"))
+        with pytest.raises(bft.ApplicationError, match=REMEDY):
+            await client.event_receipt(offset, fresh=True, user="carol")
+        async with gateway(client, issuer, MAPPING) as http:
+            for path in (f"/subscribe?prefix={quote(prefix)}", f"/receipt?offset={offset}&fresh=true"):
+                async with http.get(path, headers=issuer.bearer(sub="carol", groups=["staff"])) as response:
+                    assert (response.status, (await response.json())["code"]) == (422, "bad_subscription")
 
-            async with Administrator.open(tmp_path, identity="admin", timeout_s=60, report=ignore) as administrator:
-                command = UpgradeCommand(Versions(4, 1), code_digest("post:Post"))
-                await administrator.enact(CommandKind.UPGRADE, command.encode())
-            after = await client.service(Post).write("owner/carol")
-            with pytest.raises(bft.ApplicationError, match="does not allow"):
-                await anext(foreign)
-            assert (await anext(own)).offset == after
+        async with Administrator.open(tmp_path, identity="admin", timeout_s=60, report=ignore) as administrator:
+            command = UpgradeCommand(Versions(4, 1), code_digest("post:Post"))
+            await administrator.enact(CommandKind.UPGRADE, command.encode())
+        await client.service(Post).write("owner/carol")  # version 4 is in force from here on
+        async with aclosing(client.subscribe(prefix, offset=1, user="carol")) as events:
+            assert (await anext(events)).offset == offset

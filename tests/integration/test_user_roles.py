@@ -15,7 +15,7 @@ FINANCE = ["staff", "cn=finance,dc=north"]
 
 
 async def test_calls_subscriptions_and_event_receipts_require_the_right_group(tmp_path, issuer):
-    async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
+    async with portal(tmp_path, 4) as client, gateway(client, issuer) as http:
         offset = await client.service(Office).pay()
         for line in (
             "POST /pay",
@@ -32,7 +32,7 @@ async def test_calls_subscriptions_and_event_receipts_require_the_right_group(tm
 
 async def test_nothing_is_ordered_for_a_user_without_the_required_role(tmp_path, issuer):
     page = {"table": "seen", "leading": ["x" * 8000] * 32}
-    async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
+    async with portal(tmp_path, 4) as client, gateway(client, issuer) as http:
         before = client.status()
         for line, body, groups, status in (
             ("POST /pay", {}, ["staff"], 403),
@@ -107,7 +107,7 @@ async def test_a_mapping_cannot_grant_a_role_that_the_gateway_does_not_have(tmp_
 
 
 async def test_a_hidden_event_is_refused_like_a_missing_one(tmp_path):
-    async with portal(tmp_path, 3) as client:
+    async with portal(tmp_path, 4) as client:
         offset = await client.service(Office).pay()
         with pytest.raises(bft.ApplicationError, match=f"there is no event at offset {offset}"):
             await client.service(Office, user="alice", roles=["clerk"]).payments.receipt(offset, fresh=True)

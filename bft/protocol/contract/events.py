@@ -18,7 +18,7 @@ from bft.protocol.rules.limits import (
 from bft.protocol.rules.refusals import RefusalKind
 
 _OFFSETS: Final = struct.Struct(">QQ")
-# Before a user or roles, the prefix has its length and is padded.  Release 0.2 therefore refuses it as too long.
+# Before a user or roles, the prefix has its length and is padded, so that the whole is too long for a plain prefix.
 _PADDED: Final = struct.Struct(f">QQH{TOPIC_BYTES_MAX}s")
 MAY_SUBSCRIBE: Final = b'["$may_subscribe",'  # a query, followed by a `Subscription`; the answer is `true` or `false`
 ACCEPTS_USERS: Final = MAY_SUBSCRIBE + b'"user"]'  # a query whose answer is `true` if a subscription may name a user

@@ -45,7 +45,8 @@ SENTENCES: Final = {
         "later"
     ),
     RefusalKind.SUBSCRIPTION_MALFORMED: (
-        "invalid subscription: expected two offsets and a prefix of at most {bytes_max} bytes"
+        "invalid subscription: naming a user requires version 4 of execution, so run `bft cluster upgrade`; without "
+        "a user, expected two offsets and a prefix of at most {bytes_max} bytes"
     ),
     RefusalKind.ALL_TOPICS_DENIED: "the service does not allow {name} to subscribe to all topics",
     RefusalKind.TOPICS_DENIED: "the service does not allow {name} to subscribe to the topics that begin with {prefix}",

@@ -3,17 +3,13 @@
 import asyncio
 import random
 from typing import cast
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from bft.client import EventsGone
-from bft.client._errors import DISK_FULL
-from bft.client._feeds import TopicFeed
-from bft.client._subscribers import Subscribers
 from bft.client._watch import PAUSE_MAX_S, POLL_PAUSE_S
 from bft.common.codec import WatchAnswer
-from bft.errors import ApplicationError, Timeout
+from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.events import EventPage, EventRetention, Subscription, decode_answer, encode_answer
 from bft.protocol.contract.results import Ok, decode_result, encode_ok
@@ -262,14 +258,3 @@ def test_an_answer_with_too_many_events_fails_to_decode():
     assert 0 < len(cast("EventPage", decode_answer(fullest)).events) < 600
     with pytest.raises(ValueError, match="length"):
         decode_answer(encode_answer(EventPage((ServiceEvent(Offset(1), b"", b""),) * (PAGE_EVENTS_MAX + 1), 2)))
-
-
-def test_neither_an_outage_nor_a_full_disk_makes_a_subscription_leave_out_its_user():
-    async def main() -> None:
-        query = AsyncMock(side_effect=[Timeout("no answer", ambiguous=False), ApplicationError(DISK_FULL, "no room")])
-        watches = Mock()
-        with pytest.raises(ApplicationError, match="no room"):
-            await anext(Subscribers(query).follow(watches, TopicFeed(b"", 1, user="alice"), progress=False))
-        watches.follow.assert_not_called()
-
-    simulate(main())

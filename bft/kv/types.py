@@ -8,7 +8,7 @@ from typing import Final, Self, SupportsIndex
 
 from msgspec import Struct
 
-from bft.kv.lone_start import warns_of_lone_start
+from bft.kv.lone_start import refuses_lone_start
 from bft.protocol.contract.stores import prefix_end
 from bft.protocol.rules.limits import (
     RANGE_LIMIT_MAX,
@@ -418,8 +418,8 @@ class Range:
     An `end` of None means no upper bound.  By default it reads the current state.  To read an earlier state, pass a
     `revision`, or the `position` of an earlier `RangeResult`.
 
-    If `prefix` is given, only keys with that prefix are read.  Passing only a positional start is deprecated, and
-    0.6 will refuse it: write ``prefix=`` or ``start=``.
+    If `prefix` is given, only keys with that prefix are read.  Passing only a positional start raises ValueError,
+    because it looks like a prefix: write ``prefix=`` or ``start=``.
     """
 
     start: bytes | str = b""
@@ -433,7 +433,7 @@ class Range:
     prefix: bytes | str | None = None
 
 
-Range.__init__ = warns_of_lone_start(Range.__init__)  # type: ignore[method-assign]  # the dataclass generates it
+Range.__init__ = refuses_lone_start(Range.__init__)  # type: ignore[method-assign]  # the dataclass generates it
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,5 @@
-"""Every way to delete a range requires an open side to be explicit, and every way to read one warns of a lone start."""
+"""Every way to delete a range requires an open side to be explicit, and every way to read one refuses a lone start."""
 
-import asyncio
 import inspect
 from collections.abc import Iterator
 from pathlib import Path
@@ -109,14 +108,15 @@ def test_an_explicit_range_deletes_exactly_its_keys(client, delete):
 
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
-def test_a_read_with_a_lone_start_keeps_its_meaning_and_warns_once_at_the_users_line(client, read):
-    with pytest.warns(DeprecationWarning, match="prefix=") as caught:
-        assert list(dict(read(client, "job/"))) == KEYS[1:]
-    assert [(each.filename, each.lineno) for each in caught] == [(__file__, read.__code__.co_firstlineno)]
+def test_a_read_with_a_lone_start_is_refused(client, read):
+    with pytest.raises(ValueError, match="prefix="):
+        read(client, "job/")
+    with pytest.raises(ValueError, match="prefix="):
+        read(client, "job/", prefix=None)
 
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
-def test_an_unambiguous_read_does_not_warn(client, read):
+def test_an_unambiguous_read_is_accepted(client, read):
     assert list(dict(read(client))) == KEYS
     assert list(dict(read(client, start="job/"))) == KEYS[1:]
     assert list(dict(read(client, "job/", None))) == KEYS[1:]
@@ -124,11 +124,11 @@ def test_an_unambiguous_read_does_not_warn(client, read):
     assert list(dict(read(client, "job/2", prefix="job/"))) == [b"job/2"]
 
 
-async def test_a_read_that_runs_in_another_task_warns_in_the_users_file(cluster, client):
+async def test_the_async_client_refuses_a_lone_start(cluster):
     async with bft.connect(cluster) as reader:
-        with pytest.warns(DeprecationWarning, match="prefix=") as caught:
-            await asyncio.gather(
-                reader.range("a"), reader.with_receipt.range("a"), anext(reader.scan(b"\xff" * 3), None)
-            )
-        assert inspect.iscoroutinefunction(reader.range)
-    assert [each.filename for each in caught] == [__file__] * 3
+        for read in (reader.range, reader.with_receipt.range):
+            assert inspect.iscoroutinefunction(read)
+            with pytest.raises(ValueError, match="prefix="):
+                await read("a")
+        with pytest.raises(ValueError, match="prefix="):
+            await anext(reader.scan("a"))

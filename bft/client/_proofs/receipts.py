@@ -12,7 +12,7 @@ from bft.client.protocol.vouchers import Vouchers
 from bft.client.store.keys import KeyValueClient
 from bft.common.proofs.receipt import Receipt
 from bft.errors import ApplicationError
-from bft.kv.lone_start import warns_of_lone_start
+from bft.kv.lone_start import refuses_lone_start
 from bft.protocol.messages import RequestKind
 
 T = TypeVar("T")
@@ -129,7 +129,7 @@ class ReceiptClient:
     get = _proving(KeyValueClient.get)
     delete = _proving(KeyValueClient.delete)
     delete_range = _proving(KeyValueClient.delete_range)
-    range = warns_of_lone_start(_proving(KeyValueClient.range))
+    range = refuses_lone_start(_proving(KeyValueClient.range))
     cas = _proving(KeyValueClient.cas)
     txn = _proving(KeyValueClient.txn)
 

@@ -24,7 +24,7 @@ from bft.kv import (
     TxnOperation,
     TxnResult,
 )
-from bft.kv.lone_start import warns_of_lone_start
+from bft.kv.lone_start import refuses_lone_start
 from bft.kv.types import within_prefix
 
 T = TypeVar("T")
@@ -191,7 +191,7 @@ class KeyValueClient(ABC):
             start, end = within_prefix(prefix, start, end)
         return read(kv.decode_delete_range, await self.call(kv.encode_delete_range(start, end), timeout=timeout))
 
-    @warns_of_lone_start
+    @refuses_lone_start
     async def range(
         self,
         start: bytes | str = b"",
@@ -209,8 +209,8 @@ class KeyValueClient(ABC):
 
         If ``end`` is None, the range extends to the last key. If ``prefix`` is given, only keys with that prefix are
         returned. ``limit`` must be between 0 and 1000. If there are more entries, pass the result's ``next`` as
-        ``start`` to get the next page, or use `scan` to read all pages. Passing only a positional start is deprecated,
-        and 0.6 will refuse it: write ``prefix=`` or ``start=``.
+        ``start`` to get the next page, or use `scan` to read all pages. Passing only a positional start raises
+        ValueError, because it looks like a prefix: write ``prefix=`` or ``start=``.
 
         If ``revision`` is given, the entries are returned as they were at that revision; Compacted is raised if the
         history does not go back that far. If ``count`` is true, the result's ``count`` is the number of keys in the
@@ -242,7 +242,7 @@ class KeyValueClient(ABC):
             page = replace(page, count=(page.count or 0) + (rest.count or 0), uncounted=rest.uncounted)
         return page
 
-    @warns_of_lone_start
+    @refuses_lone_start
     async def scan(
         self,
         start: bytes | str = b"",

@@ -1,4 +1,7 @@
-"""Finds the error codes that a method may raise, for a service's documentation.  No result depends on them."""
+"""Finds the error codes that a method may raise, for `Service.describe`.
+
+The list is partial, so no client reads it.  It is part of an ordered query's answer, which the recorded executions pin.
+"""
 
 import dis
 from collections.abc import Callable, Iterator

@@ -28,7 +28,6 @@ class Signature(Struct):
     arguments: Schema
     result: Schema
     description: str = ""
-    refusals: list[str] = []  # the error codes that appear in the service's source
 
 
 class Interface(Struct):

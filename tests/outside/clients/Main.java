@@ -26,7 +26,7 @@ public class Main {
             api.read(new ReadArguments().index(2L), null);
         } catch (ApiException error) {
             String code = json.readValue(error.getResponseBody(), Failure.class).getCode();
-            System.out.println("refused " + FailureCode.fromValue(code));
+            System.out.println("refused " + code);
         }
     }
 }

@@ -18,4 +18,4 @@ sys.stdout.write(f"balance {api.balance()}\n")
 try:
     api.read(client.ReadArguments(index=2))
 except client.ApiException as error:
-    sys.stdout.write(f"refused {client.FailureCode(error.data.code).value}\n")
+    sys.stdout.write(f"refused {error.data.code}\n")

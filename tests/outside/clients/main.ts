@@ -1,6 +1,6 @@
 // Sends each sample of the showroom back through a generated client. The argument is the gateway's URL.
 
-import { Configuration, DefaultApi, FailureCode, FailureFromJSON, ResponseError, SampleInput } from "./src/generated";
+import { Configuration, DefaultApi, FailureFromJSON, ResponseError, SampleInput } from "./src/generated";
 
 declare const process: { argv: string[] };
 
@@ -18,9 +18,7 @@ async function main() {
     await api.read({ readArguments: { index: 2 } });
   } catch (error) {
     const code: string = FailureFromJSON(await (error as ResponseError).response.json()).code;
-    if (code === FailureCode.SoldOut) {
-      console.log("refused", code);
-    }
+    console.log("refused", code);
   }
 }
 

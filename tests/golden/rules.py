@@ -23,6 +23,7 @@ _RETIRED_NAMES = {
     *("message_of", "reads_tables", "records_queries", "records_release_in_force", "refuses_inherited_keys"),
     *("sets_rows_aside", "suspends_operations", "timer_events_factor", "undoes_inner_operations"),
     *("scalar_walk", "FREE_JSON_BYTES_MIN"),
+    "TypedRefusal.RESULT_MISMATCH",  # only the SDK of 0.1 raised it, so it is in no result
 }
 
 

@@ -82,7 +82,7 @@ NOT_RULES = {
 UNREACHED = {
     *(RefusalKind.MEMBER_TWICE, RefusalKind.REPLICA_WITHOUT_MEMBER, RefusalKind.TOO_MANY_WATCHES),
     *[kind for kind in RefusalKind if kind.name.startswith("RULE_")],
-    *(TypedRefusal.RESULT_MISMATCH, TypedRefusal.ARGUMENT_NOT_ENCODABLE),
+    TypedRefusal.ARGUMENT_NOT_ENCODABLE,
     *(TypedRefusal.TOO_MANY_DIGITS, TypedRefusal.NOT_UNICODE, TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE),
 }
 

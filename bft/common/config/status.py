@@ -386,7 +386,7 @@ class ReportedStatus(ProcessStatus, frozen=True, kw_only=True):
 
     # --- the clients
     clients: int = 0
-    clients_max: int = 512  # the limit up to release 0.4, which does not report it
+    clients_max: int = 0
     crowded_identities: Annotated[dict[ClientName, int], Meta(max_length=100)] = {}  # their connections
     client_wire_versions: Counters = {}  # the number of clients' connections, by wire version
     certificates: Annotated[list[CertificateEnd], Meta(max_length=MEMBERS_MAX * CERTIFICATES_MAX)] = []

@@ -193,7 +193,7 @@ def _near_connection_limits(observations: Sequence[Observation], *, weak: int) -
             text = f"replica {o.id} reports {status.clients:,} client connections, of at most {status.clients_max:,}"
             remedy = "close some clients, share one client between threads, or use a gateway"
             if status.clients_max < _CLIENTS_MAX:
-                remedy += f"; it accepts {_CLIENTS_MAX:,} if it runs bft 0.5 or later and may open 4,096 files"
+                remedy += f"; it accepts {_CLIENTS_MAX:,} if it may open 4,096 files"
             yield Finding(Kind.CONNECTION_LIMIT, o.id, text, remedy)
     said = Counter(name for o in observations for name in o.status.crowded_identities)
     for name, replicas in sorted(said.items()):

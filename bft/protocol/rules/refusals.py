@@ -258,8 +258,6 @@ class TypedRefusal(_Template):
     ROLES_MALFORMED = BAD_OPERATION, "the roles of a user must be a list of at most {roles_max} names of roles"
     USER_MALFORMED = BAD_OPERATION, "a user's name has 1 to 255 visible ASCII characters, and no quote or backslash"
     KEY_NUMBER = "bad_key", "a number in a key has at most {digits_max} digits"
-    # Only the SDK of 0.1 raises this one.
-    RESULT_MISMATCH = "bad_result", "{name} was executed, but the cluster's service declares another result: {error}"
 
     # --- reading any table
     NO_TABLES = "no_tables", "the cluster's service is not typed, so it has no tables: use `bft kv` or `bft query`"

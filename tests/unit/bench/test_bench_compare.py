@@ -98,10 +98,3 @@ def test_a_busy_machine_and_widely_varying_rounds_trigger_warnings():
 def test_comparing_a_directory_that_is_not_a_checkout_fails(tmp_path):
     with pytest.raises(ConfigurationError, match="not a checkout"):
         compare.python_of(tmp_path)
-
-
-def test_a_build_with_the_modules_of_0_4_is_refused(tmp_path):
-    for folder in ("client", "node", "replica/__pycache__"):  # a checkout of an old commit leaves the last one behind
-        (tmp_path / "bft" / folder).mkdir(parents=True)
-    with pytest.raises(ConfigurationError, match="run `bft bench run` in each build"):
-        compare.python_of(tmp_path)

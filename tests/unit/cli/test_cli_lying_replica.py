@@ -102,7 +102,6 @@ def test_doctor_reports_a_nearly_full_store_only_if_two_replicas_agree(bft, clus
     [
         ({"clients": 1843, "clients_max": 2048}, None),
         ({"clients": 1844, "clients_max": 2048}, "1,844 client connections, of at most 2,048"),
-        ({"clients": 461}, "461 client connections, of at most 512"),  # release 0.4
     ],
 )
 def test_doctor_reports_a_replica_above_nine_tenths_of_its_connections(bft, cluster, monkeypatch, reported, finding):

@@ -109,13 +109,10 @@ class LazyGroup(click.Group):
         """Suggest subcommands called `name`, in case the user omitted the group, or else similar commands."""
         from difflib import get_close_matches
 
-        from bft.cli.synonyms import synonyms_among
-
         groups = {group: self.get_command(ctx, group) for group in _COMMANDS}
         subcommands = {at: group.commands for at, group in groups.items() if isinstance(group, click.Group)}
         below = [f"{at} {name}" for at, names in subcommands.items() if name in names]
-        synonyms = [f"{at} {each}" for at, names in subcommands.items() for each in synonyms_among(names, name)]
-        return below or synonyms_among(_COMMANDS, name) or synonyms or get_close_matches(name, _COMMANDS)
+        return below or get_close_matches(name, _COMMANDS)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of commands for `bft --help` without importing them."""
@@ -243,15 +240,9 @@ def _usage(error: click.ClickException) -> str:
     if isinstance(error, click.MissingParameter) and error.param is not None and error.param.envvar:
         message += f": pass it, or set {error.param.envvar}"
     context = getattr(error, "ctx", None)
-    if context is not None and isinstance(context.command, click.Group):
-        if isinstance(error, click.NoSuchCommand):
-            from bft.cli.synonyms import synonyms_among
-
-            names = synonyms_among(context.command.commands, error.command_name)
-            if meant := " or ".join(f"'{context.command_path} {name}'" for name in names):
-                message = f"No such command {error.command_name!r}: did you mean {meant}?"
-        elif isinstance(error, click.NoSuchOption) and not error.possibilities:
-            message += ": put a command's options after its name"
+    is_of_group = context is not None and isinstance(context.command, click.Group)
+    if is_of_group and isinstance(error, click.NoSuchOption) and not error.possibilities:
+        message += ": put a command's options after its name"
     return message if context is None else f"{message} (see {context.command_path} --help)"
 
 

@@ -29,19 +29,19 @@ def schema_option(default: str) -> Callable[[F], F]:
 
 
 def database_opener(
-    address: str | Path, schema: str, *, has_readers: bool = False, must_exist: bool = False
+    address: str, schema: str, *, has_readers: bool = False, must_exist: bool = False
 ) -> Callable[[], "Database"]:
     """Validate --to and --schema, and return a function that opens the database.  See `SqliteFile` for the rest."""
     from bft.ops.sql.sqlite import SqliteFile
 
-    if isinstance(address, str) and address.startswith(("postgresql://", "postgres://")):
+    if address.startswith(("postgresql://", "postgres://")):
         if not _SCHEMA.fullmatch(schema):
             expected = "at most 63 characters from a-z 0-9 _ that begin with neither a digit nor pg_"
             raise click.BadParameter(f"expected {expected}, got {schema!r}", param_hint="--schema")
         with needing_extra("postgres"):
             from bft.ops.sql.postgres import PostgresSchema
         return partial(PostgresSchema, address, schema)
-    if _CONNECTION_STRING.search(str(address)):  # the error must not quote a password
+    if _CONNECTION_STRING.search(address):  # the error must not quote a password
         raise click.UsageError("invalid database: expected a file, or --to with a URL that begins with postgresql://")
     if click.get_current_context().get_parameter_source("schema") is not ParameterSource.DEFAULT:
         raise click.UsageError("--schema applies only to PostgreSQL: omit it, or pass a postgresql:// URL to --to")

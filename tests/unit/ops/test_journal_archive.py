@@ -514,7 +514,7 @@ def test_a_lost_segment_can_be_restored_from_another_archive(history, first, who
 def test_a_flipped_bit_loses_one_batch_and_can_be_repaired_offline(history, tmp_path):
     archive = putting(20).archive(tmp_path / "archive")
     flip("private/segments/001", 20)(archive, history)
-    export = "journal", "export", archive, "--sqlite", tmp_path / "journal.db"
+    export = "journal", "export", archive, "--to", tmp_path / "journal.db"
     assert "added 23 batches" in bft(*export, code=8)
     assert "put(key='k', value='20')" in bft("journal", "show", archive, "--since", "2020-01-01", code=8)
     assert "is missing batches 9 to 9" in bft("journal", "sync", archive, "--repair", code=13)

@@ -232,7 +232,7 @@ def test_a_closed_pipe_ends_the_listing_quietly(tmp_path):
 def test_the_export_is_a_private_file_that_can_be_queried_with_sql(patched: Patch, tmp_path):
     cluster, file = paying(patched()), tmp_path / "journal.db"
     cluster.call("north/ada", typed("pay", to="south", amount=1000, reference="uncovered"))
-    bft("journal", "export", cluster.archive(tmp_path / "a"), "--sqlite", file)
+    bft("journal", "export", cluster.archive(tmp_path / "a"), "--to", file)
     month = f"{datetime.fromtimestamp(cluster.now_ns // 10**9, UTC):%Y-%m}"
     paid = "name = 'pay' AND error IS NULL AND json_extract(arguments, '$.to') = 'south'"
     query = f"SELECT client, json_extract(result, '$.amount') FROM operations WHERE {paid} AND time LIKE '{month}-%'"  # noqa: S608
@@ -256,7 +256,7 @@ def test_the_writes_table_contains_only_writes_that_took_effect(tmp_path):
         kv.encode_delete_range("a"),
     ):
         cluster.call("north/ada", operation)
-    bft("journal", "export", cluster.archive(tmp_path), "--sqlite", tmp_path / "db")
+    bft("journal", "export", cluster.archive(tmp_path), "--to", tmp_path / "db")
     assert rows(tmp_path / "db", "SELECT action, key, value, revision FROM writes") == [
         ("put", b"\xff", b"a\0", 2),
         ("put", "k", "1", 3),
@@ -267,12 +267,12 @@ def test_the_writes_table_contains_only_writes_that_took_effect(tmp_path):
 
 def test_an_export_adds_new_batches_and_gaps_that_were_filled(tmp_path):
     cluster, file = putting(30), tmp_path / "db"
-    said = bft("journal", "export", cluster.archive(tmp_path, without=[1, 17]), "--sqlite", file, code=13)
+    said = bft("journal", "export", cluster.archive(tmp_path, without=[1, 17]), "--to", file, code=13)
     assert "added 16 batches" in said
     assert "missing the batches 1 to 8" in said
     assert "missing the batches 17 to 24" in said
     cluster.execute()
-    assert "added 24 batches" in bft("journal", "export", cluster.archive(tmp_path), "--sqlite", file)
+    assert "added 24 batches" in bft("journal", "export", cluster.archive(tmp_path), "--to", file)
     assert rows(file, "SELECT * FROM exported") == [(1, 40)]
     assert rows(file, "SELECT value FROM writes ORDER BY seq") == [(str(seq),) for seq in range(2, 32)]
 
@@ -307,9 +307,9 @@ def test_an_export_of_another_journal_is_not_modified(config, count: int, reason
     other, file = Journaled(config), tmp_path / "db"
     for _ in range(count):
         other.execute()
-    bft("journal", "export", putting().archive(tmp_path / "a"), "--sqlite", file)
+    bft("journal", "export", putting().archive(tmp_path / "a"), "--to", file)
     before = file.read_bytes()
-    assert reason in bft("journal", "export", other.archive(tmp_path / "b"), "--sqlite", file, code=3)
+    assert reason in bft("journal", "export", other.archive(tmp_path / "b"), "--to", file, code=3)
     assert file.read_bytes() == before
 
 
@@ -318,5 +318,5 @@ def test_a_file_that_is_not_an_export_is_not_modified(tmp_path):
     rows(tmp_path / "db", "CREATE TABLE mine (a)")
     for file in (tmp_path / "db", tmp_path / "cluster.toml"):
         before = file.read_bytes()
-        assert "specify a new file" in bft("journal", "export", archive, "--sqlite", file, code=3)
+        assert "specify a new file" in bft("journal", "export", archive, "--to", file, code=3)
         assert file.read_bytes() == before

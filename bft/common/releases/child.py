@@ -1,4 +1,4 @@
-"""Running a function in a child process, so that whatever it imports leaves no trace in this one."""
+"""Running a function in a child process, so that neither its imports nor a crash affect this one."""
 
 import ctypes
 import gc
@@ -24,9 +24,10 @@ _PR_SET_PDEATHSIG: Final = 1  # prctl(2)
 class ChildFailed(ServiceError):
     """Raised when a child process ends without an answer, or with an error that cannot be passed to its parent."""
 
-    def __init__(self, reason: str, remedy: str) -> None:
+    def __init__(self, reason: str, remedy: str, *, killed_by: int | None = None) -> None:
         super().__init__(f"{reason}; {remedy}")
         self.reason: Final = reason
+        self.killed_by: Final = killed_by  # the number of a signal
 
 
 class ChildTraceback(Exception):
@@ -124,6 +125,7 @@ def _ending(exit_code: int) -> ChildFailed:
         return ChildFailed(
             f"the process that ran the service's code was killed by signal {-exit_code}",
             "check that there is enough memory, and that the service's libraries work on this machine",
+            killed_by=-exit_code,
         )
     return ChildFailed(f"the service's code ended its process with exit code {exit_code}", "remove the call that exits")
 
@@ -155,6 +157,11 @@ class Parent(NamedTuple):
 
     def receive(self) -> Any:
         return self.connection.recv()
+
+
+def discard_stderr() -> None:
+    """Keep the last words of a crashing library out of the parent's output."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
 
 
 def _begin(work: Callable[[Parent], object], parent: Parent, parents_end: Connection) -> None:

@@ -1,21 +1,21 @@
 """Reading every row of a damaged state, and copying the intact blocks to new files.
 
 LMDB trusts its pages, so reading a damaged page may crash the process.  The reading is therefore done in a child
-process, which runs this module with the state's directory and, optionally, the directory for the copy.
+process.
 """
 
 import os
 import signal
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from enum import IntEnum
+from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import lmdb
 
+from bft.common.releases.child import ChildFailed, discard_stderr, in_child
 from bft.errors import EnvironmentFailure
 from bft.execution.state.nodes import is_sound
 from bft.replica.storage.block_file import BlockFile
@@ -31,16 +31,16 @@ from bft.replica.storage.block_format import (
 from bft.replica.storage.disk_space import DiskFull, DiskSpace
 from bft.replica.storage.gaps import SPACE, Space, are_gaps_sound
 
-_CRASHES: Final = (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE)
+_CRASHES: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE)
 _COMMIT_BYTES: Final = 8 << 20  # a crash loses at most this much of the copy
 
 
-class Reading(IntEnum):
-    """The outcome of reading a state, which is also the exit code of the child process."""
+class Reading(Enum):
+    """The outcome of reading a state."""
 
-    SOUND = 0
-    DAMAGED = 3
-    NO_SPACE = 4  # for the whole copy
+    SOUND = auto()
+    DAMAGED = auto()
+    NO_SPACE = auto()  # for the whole copy
 
 
 def read_all(source: Path, copy: Path | None = None) -> Reading:
@@ -50,16 +50,14 @@ def read_all(source: Path, copy: Path | None = None) -> Reading:
     """
     finish_replacing(source)
     (source / INDEX_FILE).open("rb").close()  # gives a clearer error than LMDB would
-    command = [sys.executable, "-P", "-m", __name__, *[str(path) for path in (source, copy) if path is not None]]
-    # The child gets the parent's module path: not every installation is where Python looks by default.
-    modules = {"PYTHONPATH": os.pathsep.join(sys.path)}
-    done = subprocess.run(command, capture_output=True, text=True, env=os.environ | modules, check=False)  # noqa: S603
-    if done.returncode in _CRASHES:
-        return Reading.DAMAGED
-    if done.returncode not in set(Reading):
-        reason = done.stderr.strip().rpartition("\n")[2] or f"exit code {done.returncode}"
-        raise EnvironmentFailure(f"{source}: could not be read ({reason}): fix the problem, then try again")
-    return Reading(done.returncode)
+    try:
+        return in_child(partial(_read, source, copy), is_fresh=True)
+    except Exception as error:
+        killed_by = error.killed_by if isinstance(error, ChildFailed) else None
+        if killed_by in _CRASHES:
+            return Reading.DAMAGED
+        reason = f"killed by signal {killed_by}" if killed_by else f"{type(error).__name__}: {error}"
+        raise EnvironmentFailure(f"{source}: could not be read ({reason}): fix the problem, then try again") from error
 
 
 def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
@@ -93,7 +91,8 @@ def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
         yield b"", None
 
 
-def _main(source: Path, copy: Path | None = None) -> Reading:
+def _read(source: Path, copy: Path | None) -> Reading:
+    discard_stderr()
     file = None if copy is None else BlockFile(copy, DiskSpace(copy.parent), sync=True, commit_bytes=_COMMIT_BYTES)
     is_whole = True
     try:
@@ -108,7 +107,3 @@ def _main(source: Path, copy: Path | None = None) -> Reading:
     except DiskFull:
         return Reading.NO_SPACE
     return Reading.SOUND if is_whole else Reading.DAMAGED
-
-
-if __name__ == "__main__":
-    sys.exit(_main(*map(Path, sys.argv[1:])))

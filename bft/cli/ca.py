@@ -1,7 +1,7 @@
 """`bft ca`: manages the certificates of a cluster."""
 
 from collections import Counter
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 
 import click
@@ -71,20 +71,12 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     client's full name is north/NAME. No approval from other members is required. Existing files are replaced only if
     the old certificate has been revoked.
     """
-    from bft.ops.directory import CLIENTS
-    from bft.ops.founding.certificates import CertificateRegistry, add_identity
+    from bft.ops.founding.certificates import issue_client
     from bft_crypto.certificates import Role
-    from bft_crypto.names import prefix_of
 
-    with CertificateRegistry.open(directory) as registry:
-        role = Role.ADMIN if admin else Role.CLIENT
-        name = registry.short_name(name)
-        if public_key is not None:
-            files = str(registry.certify(name, role, public_key, days=days))
-        else:
-            made = add_identity(out or directory / CLIENTS / name, registry.authority, name, role, days=days)
-            files = f"{made / 'client.crt'}, {made / 'client.key'}"
-        click.echo(f"{role} {prefix_of(registry.authority.member)}{name}: {files}")
+    role = Role.ADMIN if admin else Role.CLIENT
+    full_name, files = issue_client(directory, name, role, days=days, out=out, public_key=public_key)
+    click.echo(f"{role} {full_name}: {', '.join(map(str, files))}")
 
 
 @ca.command(
@@ -111,29 +103,11 @@ def gateway(
     with --admit, so to revoke a client's certificate, restart the gateway without that file. You do not need to change
     --admit when a client gets a new certificate for the same name and key.
     """
-    from bft.ops.founding.certificates import CertificateRegistry, read_public_key
-    from bft_crypto.files import replace
-    from bft_crypto.gateway_certificates import read_gateway_key
-    from bft_crypto.names import is_name
+    from bft.ops.founding.gateway_certificates import issue_gateway
 
-    if not is_name(name):
-        raise click.UsageError(f'invalid name "{name}": expected 1 to 64 characters from A-Z a-z 0-9 . _ -')
-    public = None if public_key is None else read_public_key(public_key, read_gateway_key)
-    out.stat()  # fail before the CA registers a certificate that could not be written
-    with CertificateRegistry.open(directory) as registry:
-        try:
-            if public is None:
-                key, certificate = registry.authority.issue_gateway(name, hosts, days=days)
-                replace(out / f"{name}.key", key, mode=0o600)
-            else:
-                certificate = registry.authority.certify_gateway(name, hosts, public, days=days)
-        except ValueError as error:
-            raise click.UsageError(str(error)) from error
-        replace(out / f"{name}.crt", certificate, mode=0o644)
-        if hosts:
-            replace(out / f"{name}-ca.crt", registry.authority.gateway_pem, mode=0o644)
+    issue_gateway(directory, name, hosts, days=days, out=out, public_key=public_key)
     line = f"{name}: {out / name}.crt"
-    if public is None:
+    if public_key is None:
         line += f", {out / name}.key"
     if hosts:
         line += f"; clients trust {out / name}-ca.crt"
@@ -202,8 +176,6 @@ def revoke(
     from bft.ops.founding.revocation import revoke_certificates
     from bft_crypto.revocation import ENTRIES_MAX
 
-    if issued_before is not None and issued_before.tzinfo is None:
-        issued_before = issued_before.replace(tzinfo=UTC)
     revoked, held = revoke_certificates(
         directory, names, serials, issued_before=issued_before, identity=identity, timeout_s=timeout
     )

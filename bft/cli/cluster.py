@@ -124,18 +124,12 @@ def init(
     organisation holds another's keys.
     """
     from bft.common.config import short_id
-    from bft.execution.governance.policy import Policy
     from bft.ops.founding.new_cluster import Terms, create_cluster, next_step
-    from bft.ops.founding.owner_policy import owner_rules
     from bft.ops.founding.provisioning import MemberPlan
 
     owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
-    rules = owner_rules(service, warn)
-    if store_mib << 20 != STORE_BYTES_MAX:
-        rules.append(("store-limit", store_mib << 20))
-    policy = Policy(rules)
-    terms = Terms(name=name, service=service, policy=policy, protocol=protocol, service_options=service_options)
-    config = create_cluster(directory, owner, terms, warn)
+    terms = Terms(name=name, service=service, protocol=protocol, service_options=service_options)
+    config = create_cluster(directory, owner, terms, warn, store_bytes=store_mib << 20)
     n = owner.replicas
     click.echo(f"cluster {short_id(config.cluster)} in {directory}: {n} replicas, {(n - 1) // 3} of them may be faulty")
     click.echo(next_step(directory))
@@ -719,7 +713,7 @@ def reconfigure(
     sites = [Site(host, base_port, listen) for host in hosts or (None,)]
 
     async def change(administrator: "Administrator") -> None:
-        own = OwnReplicas(administrator, identity=identity, anyway=anyway, progress=show_transfer)
+        own = OwnReplicas(administrator, anyway=anyway, progress=show_transfer)
         if replicas is not None:
             await own.resize(replicas, sites)
         elif replaced is not None:

@@ -78,11 +78,9 @@ def kubernetes(
     from bft.ops.kubernetes.clients import GatewayFiles
     from bft.ops.kubernetes.generator import ClientOptions, generate
     from bft.ops.kubernetes.replicas import ReplicaOptions
-    from bft.ops.status.observation import open_present
 
     if not options["gateways"] and (certificate or key or admitted):
         raise click.UsageError("--certificate, --key and --admit require --gateway")
-    open_present(directory)  # brings the files up to date, so that no removed replica is printed
     gateway_files = None
     if options["gateways"]:
         if certificate is None or key is None:

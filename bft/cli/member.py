@@ -1,7 +1,6 @@
 """`bft member`: manages the organisations that run and govern a cluster, and their keys."""
 
 from pathlib import Path
-from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,7 +16,7 @@ from bft.cli.options import (
     new_directory,
     place_options,
 )
-from bft.cli.output import Group, examples, print_json, show_members
+from bft.cli.output import Group, examples, print_json, show_members, warn
 
 if TYPE_CHECKING:
     from bft.ops.governance.approvals import Administrator
@@ -75,16 +74,8 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
     `bft cluster found`, or ask a member of a running cluster to `admit` the card.
     """
     from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan, create_member
-    from bft_crypto.names import OWNER
 
     name = name or directory.resolve().name
-    if name == OWNER:
-        raise click.UsageError(f"the name {OWNER} is reserved for `bft cluster init`: choose a different --name")
-    if plan["keep"] is not None and (passphrase or token):
-        raise click.UsageError(
-            "--passphrase and --token cannot be used with --keep, because the keys retain their current protection: "
-            "use `bft member passphrase` to change it"
-        )
     card, path = create_member(directory, MemberPlan(name=name, protection=key_protection(passphrase, token), **plan))
     click.echo(f"send {path} to the other members; it holds no secret")
     revocations = path.with_suffix(REVOCATIONS_SUFFIX)
@@ -118,19 +109,11 @@ def join(directory: Path, source: Path) -> None:
     Get cluster.toml, and cluster.epochs if it exists, from an existing member. Compare the fingerprint with several
     members, and then start your replica. It takes part as soon as the members have admitted your card.
     """
-    from bft.ops.directory import CA_DIRECTORY
     from bft.ops.founding import new_cluster
-    from bft_crypto.ca import REVOCATIONS_FILE
 
-    config = new_cluster.join(directory, source)
+    config = new_cluster.join(directory, source, warn)
     show_members(config)
     click.echo(f"compare the fingerprint with several members; then {new_cluster.next_step(directory)}")
-    if (directory / CA_DIRECTORY / REVOCATIONS_FILE).exists():
-        click.echo(
-            "warning: this cluster will accept the certificates that your CA has revoked, from your admission until "
-            f"you run `bft ca revoke {quote(str(directory))}`; to avoid that, create your card without --keep",
-            err=True,
-        )
 
 
 @member.command("list", epilog=examples("bft member list north"))
@@ -237,44 +220,16 @@ def rotate(key: str, *, finish: bool, reason: str, target: Target) -> None:
 @click.option("--remove", "is_removed", is_flag=True, help="Store the keys without a passphrase.")
 def passphrase(directory: Path, *, is_removed: bool) -> None:
     """Set, change or remove the passphrase that protects the CA's and the administrator's keys in DIR."""
-    from bft.ops.directory import (
-        ADMINISTRATOR_KEY,
-        CA_DIRECTORY,
-        NEXT_ADMINISTRATOR_KEY,
-        NEXT_CA_DIRECTORY,
-        OLD_CA_DIRECTORY,
-    )
-    from bft.ops.founding.certificates import unusable_is_misconfigured
-    from bft_crypto.ca import KEY_FILE
-    from bft_crypto.key_files import protect_key
+    from bft.ops.governance.membership import protect_keys
 
-    rotating = (NEXT_ADMINISTRATOR_KEY, f"{NEXT_CA_DIRECTORY}/{KEY_FILE}", f"{OLD_CA_DIRECTORY}/{KEY_FILE}")
-    paths = [directory / ADMINISTRATOR_KEY, directory / CA_DIRECTORY / KEY_FILE]
-    for path in (*paths, *[directory / name for name in rotating if (directory / name).exists()]):
-        with unusable_is_misconfigured():
-            protect_key(path, passphrase=not is_removed)
-        if is_removed:
-            click.echo(f"{path} has no passphrase")
-        else:
-            click.echo(f"{path} has the new passphrase")
+    protect_keys(directory, passphrase=not is_removed, report=click.echo)
 
 
-def _propose(
-    *,
-    target: Target,
-    valid_ns: int,
-    reason: str,
-    policy_file: Path | None = None,
-    **asked: Any,
-) -> None:
-    from bft.execution.governance.pending_commands import CommandKind
-    from bft.ops.governance.membership import planned, policy_beside, warn_of_journal
+def _propose(*, target: Target, reason: str, **asked: Any) -> None:
+    from bft.ops.governance.membership import propose_change
 
     async def propose(own: "Administrator") -> None:
-        change = planned(own, **asked)
-        policy = await policy_beside(own, change, policy_file)
-        await warn_of_journal(own, change)
-        if (await own.propose(CommandKind.MEMBERS, change.encode(), valid_ns=valid_ns, policy=policy)).outcome:
+        if (await propose_change(own, **asked)).outcome:
             show_members(own.cluster)
 
     as_member(target, propose, reason=reason)

@@ -1,16 +1,12 @@
 """`bft policy`: shows and changes roles, grants, quotas and the store limit, which are edited as one TOML file."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from bft.cli.calls import Target, admin_options, as_member, proposal_options
 from bft.cli.options import file_argument
 from bft.cli.output import Group, examples, print_json
-
-if TYPE_CHECKING:
-    from bft.ops.governance.approvals import Administrator
 
 
 @click.group(
@@ -68,25 +64,7 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, reason: str, target: Targ
     rejected unless its `revision` is the current one, because an outdated file would undo more recent changes.
     """
     from bft.common.config.policy import load_policy
-    from bft.execution.governance.pending_commands import CommandKind
-    from bft.ops.descriptions.commands import describe_policy_change
-    from bft.ops.descriptions.policy_effects import policy_effects
-    from bft.ops.governance.policy_file import change_from_file, check_suspended, check_tables
+    from bft.ops.governance.policy_file import apply_policy
 
     load_policy(file)  # report mistakes in the file before contacting the cluster
-
-    async def propose(own: "Administrator") -> None:
-        now, change = await change_from_file(file, own.admin)
-        if not (change.removed or change.added):
-            click.echo("nothing to do: this policy is already in force")
-            return
-        await check_suspended(change, own.admin)
-        await check_tables(change, own.client)
-        if dry_run or own.cluster.threshold == 1:  # otherwise the open proposal is shown
-            effects = policy_effects(now, change, [member.name for member in own.cluster.members])
-            click.echo("\n  ".join(describe_policy_change(change)))
-            click.echo("\n  ".join(["effects:", *effects]))
-        if not dry_run and (await own.propose(CommandKind.POLICY, change.encode(), valid_ns=valid_ns)).outcome:
-            click.echo(f"revision {change.revision + 1} is in force")
-
-    as_member(target, propose, reason=reason)
+    as_member(target, lambda own: apply_policy(own, file, dry_run=dry_run, valid_ns=valid_ns), reason=reason)

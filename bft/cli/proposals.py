@@ -6,10 +6,8 @@ import click
 
 from bft.cli.calls import Target, admin_options, as_member
 from bft.cli.output import examples, print_json
-from bft.errors import BftError, ServiceError
 
 if TYPE_CHECKING:
-    from bft.execution.governance.pending_commands import PendingCommand
     from bft.ops.governance.approvals import Administrator
 
 _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
@@ -67,43 +65,23 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
     shown. An approved membership change takes effect once a quorum of its replicas is ready. Until then, the proposal
     shows which replicas it is waiting for.
     """
-    import asyncio
-
-    from bft.common.proofs.changes import MemberChange
-    from bft.execution.governance.pending_commands import CommandKind
-    from bft.execution.governance.releases import ReleaseCommand
-    from bft.ops.descriptions.commands import identifier, summary
-    from bft.ops.governance.membership import warn_of_journal
-    from bft.ops.releases import premature, reason_to_refuse
-    from bft.ops.status.observation import observe, open_present
+    from bft.ops.governance.approvals import UnsoundRelease
 
     if yes and not identifiers:
         raise click.UsageError("--yes requires the ids of the proposals to approve: run `bft proposals` to list them")
 
     async def review(own: "Administrator") -> None:
-        time_ns, found = await own.admin.proposals()
-        undecided = [each for each in found if each.is_open(time_ns) and each.roll_call is None]
-        waiting = [each for each in undecided if own.admin.member not in (*each.approvals, *each.against)]
-        wanted = [_find(each, found, time_ns) for each in identifiers] or waiting
+        wanted = await own.open_proposals(identifiers)
         if not wanted:
             click.echo("no proposal is awaiting your vote")
         refusals = []
         for each in wanted:
-            declared = await own.declarations_for([each])
-            click.echo(summary(each, time_ns, own.cluster, await own.admin.policy(), declared))
-            if declared is not None:
-                command = ReleaseCommand.decode(each.command)
-                seen = await asyncio.to_thread(lambda: observe(open_present(own.directory, target.identity)))
-                defect = premature(command, seen) or reason_to_refuse(command, own.cluster.service, declared, seen)
-                if defect:  # go on, so that a false proposal does not hide the others
-                    refusals.append(f"proposal {identifier(each)} was not approved, because {defect}")
-                    continue
-            if each.kind is CommandKind.MEMBERS:
-                await warn_of_journal(own, MemberChange.decode(each.command))
-            if yes or click.confirm("approve it?"):
-                await own.approve(each)
+            try:
+                await own.approve(each, confirm=lambda: yes or click.confirm("approve it?"))
+            except UnsoundRelease as refusal:  # go on, so that a false proposal does not hide the others
+                refusals.append(refusal)
         if refusals:
-            raise ServiceError(f"{refusals[0]}; to make a correct proposal, run `bft cluster upgrade`")
+            raise refusals[0]
 
     as_member(target, review)
 
@@ -134,11 +112,8 @@ def withdraw(identifier: str, *, target: Target) -> None:
 
 def _vote_against(identifier: str, target: Target, *, is_own: bool) -> None:
     async def vote(own: "Administrator") -> None:
-        time_ns, found = await own.admin.proposals()
-        proposal = _find(identifier, found, time_ns)
-        if is_own and own.admin.member not in (proposal.proposer, *proposal.seconders):
-            raise BftError(f"only {proposal.proposer} can withdraw this proposal: use `bft reject` to vote against it")
-        proposal = await own.admin.reject(proposal, own.key)
+        (proposal,) = await own.open_proposals([identifier])
+        proposal = await (own.withdraw(proposal) if is_own else own.reject(proposal))
         if proposal.outcome:
             outcome = "withdrawn" if is_own else "rejected"
             click.echo(f"proposal {identifier} is {outcome}")
@@ -151,18 +126,3 @@ def _vote_against(identifier: str, target: Target, *, is_own: bool) -> None:
             )
 
     as_member(target, vote)
-
-
-def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCommand":
-    """Return the open proposal with the id `text`.
-
-    The full id is required, because a hostile member could create a second proposal whose id has the same prefix.
-    """
-    from bft.ops.descriptions.commands import identifier
-
-    proposal = next((each for each in found if identifier(each) == text), None)
-    if proposal is None:
-        raise click.UsageError(f"no proposal has the id {text!r}: pass all 40 digits, as shown by `bft proposals`")
-    if not proposal.is_open(time_ns):
-        raise BftError(f"proposal {text} is no longer open: run `bft proposals --all` to see its outcome")
-    return proposal

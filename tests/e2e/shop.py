@@ -8,6 +8,7 @@ from pathlib import Path
 
 from bft.common.releases.kept import KEPT_RELEASES
 from bft.errors import ExitCode
+from bft.execution.governance.policy import Policy
 from bft.execution.governance.versions import Versions
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
@@ -78,7 +79,7 @@ class ShopCode:
 def make_shop(directory: Path, versions: Versions | None = None) -> ProcessCluster:
     """Create a cluster of four without starting it, by default with the newest versions."""
     plan = MemberPlan(replicas=4, base_port=free_base_port(7))
-    create_cluster(directory, plan, Terms(service=SERVICE, versions=versions))
+    create_cluster(directory, plan, Terms(service=SERVICE, versions=versions, policy=Policy()))
     return ProcessCluster(directory)
 
 

@@ -18,6 +18,7 @@ from unittest.mock import patch
 from bft import kv, sync
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.releases.release import Release
+from bft.execution.governance.policy import Policy
 from bft.ops.founding import new_cluster, provisioning
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
@@ -131,7 +132,7 @@ def _recorded(archive: Path, service: str, *, replicas: int) -> Iterator[Process
             patch.object(PrivateKey, "generate", side_effect=map(key_of, KEY_FILES)),
         ):
             plan = MemberPlan(replicas=replicas, base_port=free_base_port(replicas))
-            new_cluster.create_cluster(cluster.directory, plan, new_cluster.Terms(service=service))
+            new_cluster.create_cluster(cluster.directory, plan, new_cluster.Terms(service=service, policy=Policy()))
         try:
             yield cluster
         finally:

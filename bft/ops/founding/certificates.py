@@ -69,16 +69,6 @@ class CertificateRegistry:
         except InvalidCertificate as error:
             raise InvalidArgument(str(error)) from error
 
-    def certify(self, name: str, role: Role, public_key: Path, *, days: int) -> Path:
-        """Issue a certificate for a public key whose private key stays with its owner, and write it to DIR/NAME.crt.
-
-        Raises ConfigurationError or EnvironmentFailure.
-        """
-        public = read_public_key(public_key, PublicKey.from_pem)
-        path = self._directory / f"{name}.crt"
-        replace(path, self.authority.issue_client(name, public, role, days=days), mode=0o644)
-        return path
-
     def renew(self, name: str, *, days: int | None) -> tuple[Path, str]:
         """Renew a client's certificate, and return the path of the new file and its expiry date.
 
@@ -161,6 +151,25 @@ class CertificateRegistry:
             ) from error
         except ValueError as error:
             raise ConfigurationError(str(error)) from error
+
+
+def issue_client(
+    directory: Path, name: str, role: Role, *, days: int, out: Path | None = None, public_key: Path | None = None
+) -> tuple[str, list[Path]]:
+    """Create a client's key and certificate in `out`, and return its full name and the files.  Raises BftError.
+
+    With `public_key`, the private key stays with its owner, and only DIR/NAME.crt is written.
+    """
+    with CertificateRegistry.open(directory) as registry:
+        name = registry.short_name(name)
+        if public_key is None:
+            made = add_identity(out or directory / CLIENTS / name, registry.authority, name, role, days=days)
+            files = [made / CERTIFICATE_FILE, made / KEY_FILE]
+        else:
+            public = read_public_key(public_key, PublicKey.from_pem)
+            files = [directory / f"{name}.crt"]
+            replace(files[0], registry.authority.issue_client(name, public, role, days=days), mode=0o644)
+        return prefix_of(registry.authority.member) + name, files
 
 
 def read_public_key(path: Path, read: Callable[[bytes], _Key]) -> _Key:

@@ -1,16 +1,42 @@
-"""Reissues the certificates of a member's gateways and their callers during a CA rotation, keeping their keys."""
+"""Issues the certificates of a member's gateways and their callers, and reissues them during a CA rotation."""
 
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from bft.errors import InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, OLD_CA_DIRECTORY
+from bft.ops.founding.certificates import CertificateRegistry, read_public_key
 from bft_crypto import files
 from bft_crypto.ca import GATEWAY_CA_FILE, GATEWAYS, CertificateAuthority, read_gateway_certificates
 from bft_crypto.certificates import pem_of
-from bft_crypto.gateway_certificates import GatewayCertificate
+from bft_crypto.gateway_certificates import GatewayCertificate, read_gateway_key
+from bft_crypto.names import is_name
 
 _DAY_NS: Final = 86_400 * 10**9
+
+
+def issue_gateway(
+    directory: Path, name: str, hosts: Sequence[str], *, days: int, out: Path, public_key: Path | None = None
+) -> None:
+    """Write NAME.crt to `out`, NAME.key unless `public_key` is given, and NAME-ca.crt if there are `hosts`."""
+    if not is_name(name):
+        raise InvalidArgument(f'invalid name "{name}": expected 1 to 64 characters from A-Z a-z 0-9 . _ -')
+    public = None if public_key is None else read_public_key(public_key, read_gateway_key)
+    out.stat()  # fail before the CA registers a certificate that could not be written
+    with CertificateRegistry.open(directory) as registry:
+        try:
+            if public is None:
+                key, certificate = registry.authority.issue_gateway(name, hosts, days=days)
+                files.replace(out / f"{name}.key", key, mode=0o600)
+            else:
+                certificate = registry.authority.certify_gateway(name, hosts, public, days=days)
+        except ValueError as error:
+            raise InvalidArgument(str(error)) from error
+        files.replace(out / f"{name}.crt", certificate, mode=0o644)
+        if hosts:
+            files.replace(out / f"{name}-ca.crt", registry.authority.gateway_pem, mode=0o644)
 
 
 def of_old_ca(directory: Path) -> list[GatewayCertificate]:

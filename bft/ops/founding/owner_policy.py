@@ -4,10 +4,11 @@ from contextlib import suppress
 from typing import Final
 
 from bft.common.releases.inspection import inspect_release
-from bft.execution.governance.policy import Rule
+from bft.execution.governance.policy import Policy, Rule
 from bft.ops.progress import Report
 from bft.protocol.contract.grants import ALL_TABLES
 from bft.protocol.contract.loader import ServiceNotFound, parts_of
+from bft.protocol.rules.limits import STORE_BYTES_MAX
 
 # Tables can be granted only under access control, so the other rules keep the rights that clients have without it.
 _RULES: Final[list[Rule]] = [
@@ -22,7 +23,15 @@ _RULES: Final[list[Rule]] = [
 ]
 
 
-def owner_rules(service: str, report: Report) -> list[Rule]:
+def owner_policy(service: str, store_bytes: int, report: Report) -> Policy:
+    """Return the policy with which a single owner's cluster begins."""
+    rules = _table_rules(service, report)
+    if store_bytes != STORE_BYTES_MAX:
+        rules.append(("store-limit", store_bytes))
+    return Policy(rules)
+
+
+def _table_rules(service: str, report: Report) -> list[Rule]:
     """Return the rules for an installed service with tables, unless they would lock out its subscribers."""
     with suppress(ServiceNotFound):  # the founding reports a service that cannot be loaded
         code = inspect_release(service)

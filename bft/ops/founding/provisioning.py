@@ -48,6 +48,13 @@ def create_member(directory: Path, plan: MemberPlan) -> tuple[Card, Path]:
 
     On failure, raises BftError and leaves nothing behind.
     """
+    if plan.name == OWNER:
+        raise InvalidArgument(f"the name {OWNER} is reserved for `bft cluster init`: choose a different --name")
+    if plan.keep is not None and plan.protection != Protection():
+        raise InvalidArgument(
+            "--passphrase and --token cannot be used with --keep, because the keys retain their current protection: "
+            "use `bft member passphrase` to change it"
+        )
 
     def write(staging: Path) -> Card:
         card = write_member(staging, plan)

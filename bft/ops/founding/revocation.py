@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from shlex import quote
 
@@ -31,10 +31,12 @@ def revoke_certificates(
 ) -> tuple[dict[int, str], RevocationList]:
     """Revoke all certificates of `names`, and the certificates with the hexadecimal `serials`.
 
-    With `issued_before`, also revoke all older certificates of clients that are not administrators.
+    With `issued_before`, in UTC by default, also revoke all older certificates of clients that are not administrators.
     Returns the holder of each certificate by serial number, and the cluster's new revocation list.  During a CA
     rotation, both the old and the new CA sign a list.  Raises BftError.
     """
+    if issued_before is not None and issued_before.tzinfo is None:
+        issued_before = issued_before.replace(tzinfo=UTC)
     if issued_before is not None and issued_before.timestamp() > time.time():
         raise InvalidArgument(
             f"{issued_before.isoformat()} is in the future, so even renewed certificates would be revoked; specify a "

@@ -9,12 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from bft.client.admin import VALID_NS
 from bft.common.config import Member
 from bft.common.config.cards import Card, CardReplica
 from bft.common.proofs.audit import AuditAnswer
 from bft.common.proofs.changes import MemberChange
 from bft.errors import ConfigurationError, InvalidArgument, InvalidMessage
-from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand
 from bft.execution.governance.policy import Policy
 from bft.ops.directory import (
     ADMINISTRATOR_KEY,
@@ -23,27 +24,46 @@ from bft.ops.directory import (
     NEXT_ADMINISTRATOR_KEY,
     NEXT_CA_DIRECTORY,
     OLD_CA_DIRECTORY,
-    ClusterDirectory,
 )
 from bft.ops.founding import gateway_certificates
-from bft.ops.founding.certificates import CertificateRegistry, held_certificates
+from bft.ops.founding.certificates import CertificateRegistry, held_certificates, unusable_is_misconfigured
 from bft.ops.founding.new_cluster import SHARE_BYTES, default_rights, require_distinct_addresses, risks
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.policy_file import change_from_file
-from bft.ops.journal.reach import endangered
 from bft.ops.machines.placement import Placement
-from bft.ops.status.observation import observe
+from bft.ops.progress import Report, ignore
 from bft.protocol.messagepack import unpack
 from bft.protocol.rules.limits import BESIDE_BYTES_MAX
 from bft_crypto import ca, files
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
-from bft_crypto.key_files import create_key, open_key, protection_of
+from bft_crypto.key_files import create_key, open_key, protect_key, protection_of
 from bft_crypto.keys import PublicKey, SigningKey
 from bft_crypto.names import member_of
 
 RENEWED: Final = "renewed"  # in a member's directory: new certificates for holders on other machines
 _CLIENTS_NOTICE_S: Final = 2.0  # running clients on this machine need a moment to reload their certificates
 _DAY_NS: Final = 86_400 * 10**9
+
+
+async def propose_change(
+    own: Administrator,
+    *,
+    card: Card | None = None,
+    leaves: str = "",
+    threshold: int | None = None,
+    policy_file: Path | None = None,
+    anyway: bool = False,
+    valid_ns: int = VALID_NS,
+) -> PendingCommand:
+    """Propose to admit the member on `card`, to remove the member `leaves`, or to change the threshold.
+
+    The same proposal applies `policy_file`.  By default it removes the rights of a member that leaves, and under the
+    default policy it grants a new member the default rights.
+    """
+    change = planned(own, card=card, leaves=leaves, threshold=threshold, anyway=anyway)
+    policy = await _policy_beside(own, change, policy_file)
+    await own.warn_of_journal(change)
+    return await own.propose(CommandKind.MEMBERS, change.encode(), valid_ns=valid_ns, policy=policy)
 
 
 def planned(
@@ -78,18 +98,7 @@ def planned(
     return change
 
 
-async def warn_of_journal(own: Administrator, change: MemberChange) -> None:
-    """Warn if the change removes replicas that hold a part of the journal of which too few other copies exist."""
-    cluster = own.cluster
-    with suppress(InvalidMessage):  # the epoch has just ended
-        keys = [entry.public_key for entry in change.replicas_after(cluster)]
-        if leaving := [entry.id for entry in cluster.replicas if entry.public_key not in keys]:
-            observations = await asyncio.to_thread(observe, ClusterDirectory(own.directory, cluster))
-            if warning := endangered(observations, leaving, n=len(keys)):
-                own.report(f"warning: {warning}")
-
-
-async def policy_beside(own: Administrator, change: MemberChange, file: Path | None) -> bytes:
+async def _policy_beside(own: Administrator, change: MemberChange, file: Path | None) -> bytes:
     """Return the encoded policy change that accompanies a membership change, or empty bytes if there is none."""
     if file is None:
         now = await own.admin.policy()
@@ -156,6 +165,17 @@ async def enact_card(
 
 
 # --- the member's own keys; an interrupted call resumes
+
+
+def protect_keys(directory: Path, *, passphrase: bool, report: Report = ignore) -> None:
+    """Set, change or remove the passphrase of the CA's and the administrator's keys, including those of a rotation."""
+    rotating = (NEXT_ADMINISTRATOR_KEY, f"{NEXT_CA_DIRECTORY}/{ca.KEY_FILE}", f"{OLD_CA_DIRECTORY}/{ca.KEY_FILE}")
+    paths = [directory / ADMINISTRATOR_KEY, directory / CA_DIRECTORY / ca.KEY_FILE]
+    paths += [directory / name for name in rotating if (directory / name).exists()]
+    for path in paths:
+        with unusable_is_misconfigured():
+            protect_key(path, passphrase=passphrase)
+        report(f"{path} has the new passphrase" if passphrase else f"{path} has no passphrase")
 
 
 async def rotate_administrator(own: Administrator) -> None:

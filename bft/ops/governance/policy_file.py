@@ -3,13 +3,36 @@
 from pathlib import Path
 
 from bft.client import Client
-from bft.client.admin import Admin
+from bft.client.admin import VALID_NS, Admin
 from bft.common.config.policy import load_policy
 from bft.errors import ApplicationError, ConfigurationError
+from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.policy import Policy, PolicyChange
+from bft.ops.descriptions.commands import describe_policy_change
+from bft.ops.descriptions.policy_effects import policy_effects
+from bft.ops.governance.approvals import Administrator
 from bft.protocol.contract.grants import ALL_TABLES
 from bft.protocol.rules.limits import COMMAND_BYTES_MAX
 from bft.protocol.rules.refusals import DENIED
+
+
+async def apply_policy(own: Administrator, path: Path, *, dry_run: bool = False, valid_ns: int = VALID_NS) -> None:
+    """Report how the file differs from the policy in force, and propose that change unless `dry_run` is set.
+
+    Raises BftError.
+    """
+    now, change = await change_from_file(path, own.admin)
+    if not (change.removed or change.added):
+        own.report("nothing to do: this policy is already in force")
+        return
+    await _check_suspended(change, own.admin)
+    await _check_tables(change, own.client)
+    if dry_run or own.cluster.threshold == 1:  # otherwise the open proposal is shown
+        effects = policy_effects(now, change, [member.name for member in own.cluster.members])
+        own.report("\n  ".join(describe_policy_change(change)))
+        own.report("\n  ".join(["effects:", *effects]))
+    if not dry_run and (await own.propose(CommandKind.POLICY, change.encode(), valid_ns=valid_ns)).outcome:
+        own.report(f"revision {change.revision + 1} is in force")
 
 
 async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChange]:
@@ -34,7 +57,7 @@ async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChan
     return now, change
 
 
-async def check_suspended(change: PolicyChange, admin: Admin) -> None:
+async def _check_suspended(change: PolicyChange, admin: Admin) -> None:
     """Raise ConfigurationError if the change suspends a name that the service does not declare."""
     names = [str(rule[1]) for rule in change.added if rule[0] == "suspend"]
     try:
@@ -50,7 +73,7 @@ async def check_suspended(change: PolicyChange, admin: Admin) -> None:
         )
 
 
-async def check_tables(change: PolicyChange, client: Client) -> None:
+async def _check_tables(change: PolicyChange, client: Client) -> None:
     """Raise ConfigurationError if the change grants a table that is not declared, or that cannot be read yet."""
     names = [str(rule[2]) for rule in change.added if rule[0] == "read-table"]
     if not names:

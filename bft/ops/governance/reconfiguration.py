@@ -17,7 +17,7 @@ import tomli_w
 
 from bft.client import NotAuthorised
 from bft.client.admin import BadResponse, StateReader, inspect
-from bft.client.identity import identity_directory, load_identity
+from bft.client.identity import load_identity
 from bft.common.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.common.config.cards import CardReplica
 from bft.common.config.table import Table, read_toml
@@ -132,14 +132,12 @@ def expected_replicas(directory: Path) -> list[ReplicaEntry]:
 class OwnReplicas:
     """Changes the set of replicas that one member runs.  Every method may raise BftError."""
 
-    def __init__(
-        self, own: Administrator, *, identity: str = "admin", anyway: bool = False, progress: TransferProgress = ignore
-    ) -> None:
+    def __init__(self, own: Administrator, *, anyway: bool = False, progress: TransferProgress = ignore) -> None:
         """With `anyway`, allow the member to run more than f replicas, and do not wait for journal transfers."""
         self._own = own
         self._directory = own.directory
         self._report = own.report
-        self._identity = load_identity(identity_directory(own.directory, identity))
+        self._identity = load_identity(own.identity)
         self._anyway = anyway
         self._progress = progress
 
@@ -245,7 +243,7 @@ class OwnReplicas:
         for proposal in await self._own.own_proposals(CommandKind.MEMBERS):
             card = MemberChange.decode(proposal.command).card
             is_meant = card is not None and joining.offer in card.replicas
-            if is_meant and not (await self._own.admin.reject(proposal, self._own.key)).outcome:
+            if is_meant and not (await self._own.reject(proposal)).outcome:
                 others = f"the other members must also run `bft reject {identifier(proposal)}`"
                 raise InvalidArgument(f"cannot cancel the new replica yet: {others}; then run this command again")
         await self._set_aside(joining.offer.public_key)

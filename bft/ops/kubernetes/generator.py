@@ -19,6 +19,7 @@ from bft.ops.kubernetes.namespaces import choose_namespace, confirm_namespace
 from bft.ops.kubernetes.objects import Manifest
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
 from bft.ops.machines.placement import Placement
+from bft.ops.status.observation import open_present
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +56,7 @@ def generate(
 
     With `base`, all objects except the Secrets are written to that directory.
     """
+    open_present(directory)  # brings the files up to date, so that no removed replica is printed
     epochs = local_epochs(directory)
     directories = replica_directories(directory)
     config = epochs.current

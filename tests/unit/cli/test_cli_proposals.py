@@ -2,19 +2,19 @@
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
-import click
 import pytest
 
-from bft.cli.proposals import _find
 from bft.common.config import ClusterConfig
 from bft.common.config.cards import Card
 from bft.common.proofs.changes import MemberChange
-from bft.errors import BftError, ExitCode
+from bft.errors import BftError, ExitCode, InvalidArgument
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand
 from bft.execution.governance.policy import Policy
 from bft.ops.descriptions.commands import identifier, state, summary
 from bft.ops.founding.new_cluster import Terms, configuration
+from bft.ops.governance.approvals import Administrator
 
 HOUR_NS = 3600 * 10**9
 
@@ -86,15 +86,18 @@ def test_approve_yes_requires_explicit_proposal_ids(bft, cluster):
     assert "--yes requires the ids" in result.err
 
 
-def test_proposal_lookup_requires_the_full_id_of_an_open_proposal():
+async def test_proposal_lookup_requires_the_full_id_of_an_open_proposal():
     wanted = proposal()
     found = [replace(wanted, command=b"2.1"), wanted]
-    assert _find(identifier(wanted), found, 0) is wanted
+    own = AsyncMock()
+    own.admin.proposals.return_value = 0, found
+    assert await Administrator.open_proposals(own, [identifier(wanted)]) == [wanted]
     for length in (0, 8, 39):
-        with pytest.raises(click.UsageError, match="all 40 digits"):
-            _find(identifier(wanted)[:length], found, 0)
+        with pytest.raises(InvalidArgument, match="all 40 digits"):
+            await Administrator.open_proposals(own, [identifier(wanted)[:length]])
+    own.admin.proposals.return_value = 51 * HOUR_NS, found
     with pytest.raises(BftError, match="is no longer open"):
-        _find(identifier(wanted), found, 51 * HOUR_NS)
+        await Administrator.open_proposals(own, [identifier(wanted)])
 
 
 def test_an_invalid_policy_is_rejected_before_the_cluster_is_contacted(bft, cluster):

@@ -319,7 +319,7 @@ def test_interrupted_member_creation_removes_only_its_new_keys_from_the_token(
     create_member(tmp_path / "old", MemberPlan(name="north", protection=token))
     before = ids_in(softhsm)
     monkeypatch.setattr("bft.ops.founding.provisioning.sync_tree", Mock(side_effect=KeyboardInterrupt))
-    plan = MemberPlan(name="north", protection=token, keep=tmp_path / "old" if is_kept else None)
+    plan = MemberPlan(name="north", keep=tmp_path / "old") if is_kept else MemberPlan(name="north", protection=token)
     with pytest.raises(KeyboardInterrupt):
         create_member(tmp_path / "new", plan)
     assert ids_in(softhsm) == before

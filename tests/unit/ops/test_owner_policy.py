@@ -3,7 +3,8 @@
 import pytest
 
 from bft.execution.governance.policy import Policy
-from bft.ops.founding.owner_policy import owner_rules
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
 
 TABLE = "from bft.service import Service, Table, Topic\nclass Desk(Service):\n    rows = Table[str, int]()\n"
 TOPIC = TABLE + "    news = Topic[str]()\n"
@@ -16,7 +17,7 @@ def founded(tmp_path, monkeypatch):
         (tmp_path / "desk.py").write_text(source)
         monkeypatch.setenv("BFT_RELEASE_PATH", str(tmp_path))
         notes: list[str] = []
-        return Policy(owner_rules("desk:Desk", notes.append)), notes
+        return create_cluster(tmp_path / "c", MemberPlan(), Terms(service="desk:Desk"), notes.append).policy, notes
 
     return found
 

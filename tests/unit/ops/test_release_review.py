@@ -14,6 +14,8 @@ from bft.execution.governance.policy import Policy
 from bft.execution.governance.releases import ReleaseCommand
 from bft.execution.governance.versions import Versions
 from bft.ops.descriptions.commands import effects_of, identifier
+from bft.ops.governance import approvals
+from bft.ops.progress import ignore
 from bft.ops.releases import command_for, reason_to_refuse
 from bft.ops.status.releases import has_other_terms
 from bft.protocol.quorum import Quorums
@@ -109,20 +111,42 @@ def test_declarations_attached_by_the_proposer_are_ignored():
     assert shown(proposed(NEW)._replace(declarations=b"[" * 9999)) == ["the operation seize is new"]
 
 
-def test_the_command_rejects_a_misleading_proposal_but_approves_an_accurate_one(tmp_path, monkeypatch):
-    false, true = [
-        PendingCommand("west", 0, 10, CommandKind.RELEASE, proposed(each).encode(), {"west": b""})
-        for each in (OLD, NEW)
-    ]
-    own = AsyncMock(cluster=replace(CONFIG, service=SERVICE))
-    own.admin.proposals.return_value = 0, [false, true]
+def proposal_of(declaring: Release) -> PendingCommand:
+    return PendingCommand("west", 0, 10, CommandKind.RELEASE, proposed(declaring).encode(), {"west": b""})
+
+
+@pytest.fixture
+def own(tmp_path, monkeypatch):
+    """An administrator of a cluster in which the old release is in force."""
+    admin = AsyncMock()
+    admin.proposals.return_value = 0, [proposal_of(OLD), proposal_of(NEW)]
+    admin.policy.return_value = Policy()
+    admin.approve.side_effect = lambda proposal, _key: proposal
     with loaded(SERVICE, OLD) as code:
-        own.declarations_for.return_value = declarations_of(code.cls, 1)
+        admin.declarations.return_value = declarations_of(code.cls, 1)
     execution = {"active": f"{NEWEST}.1", "known": f"{NEWEST}.1"}
     seen = [up(each, approved_code=OLD.digest, release={"is_bound": True}, execution=execution) for each in range(4)]
-    monkeypatch.setattr("bft.ops.status.observation.open_present", lambda *_: None)
-    monkeypatch.setattr("bft.ops.status.observation.observe", lambda _: seen)
+    monkeypatch.setattr(approvals, "Admin", lambda _: admin)
+    monkeypatch.setattr(approvals, "observe", lambda _: seen)
+    monkeypatch.setattr(approvals.Administrator, "key", "key")
+    client = AsyncMock(cluster=replace(CONFIG, service=SERVICE))
+    return approvals.Administrator(tmp_path, client, ignore, identity="admin", reason="", timeout_s=1)
+
+
+def test_the_command_rejects_a_misleading_proposal_but_approves_an_accurate_one(own, tmp_path, monkeypatch):
+    false, true = proposal_of(OLD), proposal_of(NEW)
     monkeypatch.setattr("bft.cli.proposals.as_member", lambda _, review: asyncio.run(review(own)))
     said = bft("approve", identifier(false), identifier(true), "--yes", "--cluster", tmp_path, code=ExitCode.SERVICE)
     assert f"{identifier(false)} was not approved" in said
-    own.approve.assert_awaited_once_with(true)
+    own.admin.approve.assert_awaited_once_with(true, "key")
+
+
+def test_a_script_cannot_approve_a_misleading_proposal(own):
+    with pytest.raises(approvals.UnsoundRelease, match="declarations differ"):
+        asyncio.run(own.approve(proposal_of(OLD)))
+    own.admin.approve.assert_not_awaited()
+
+
+def test_nothing_is_signed_without_the_confirmation(own):
+    asyncio.run(own.approve(proposal_of(NEW), confirm=lambda: False))
+    own.admin.approve.assert_not_awaited()

@@ -11,16 +11,18 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from bft.common.config import Address
 from bft.common.net.lazy_socket import LazySocket
 from bft.common.net.listener import Listener
+from bft.common.net.schedule import Schedule
 from bft.common.net.strangers import Strangers
-from bft.common.net.tcp import listen, local_port
+from bft.common.net.tcp import explain, listen, local_port
+from bft.errors import EnvironmentFailure
 
 HEAD_BYTES_MAX: Final = 32 << 10
 DEADLINE_S: Final = 10.0  # the maximum lifetime of a connection
@@ -50,6 +52,30 @@ class Document(NamedTuple):
 
 
 Page: TypeAlias = Callable[[], Document | Awaitable[Document]]
+
+
+@asynccontextmanager
+async def serving_pages(
+    pages: Mapping[str, Page], address: Address, *, advice: str, headers: Mapping[str, str] | None = None
+) -> AsyncIterator[Address]:
+    """Serve `pages` for the duration of the block, and yield the bound address.  The port has its own `Strangers`.
+
+    Raises EnvironmentFailure, ending with `advice`, if the address cannot be bound.
+    """
+    schedule = Schedule(lambda: strangers.serve())  # noqa: PLW0108 (each needs the other)
+    strangers: Strangers = Strangers(time, schedule.wake)
+    server = HttpServer(pages, strangers, headers)
+    try:
+        bound = server.start(address)
+    except OSError as error:
+        raise EnvironmentFailure(f"could not listen on {address}: {explain(error)}; {advice}") from error
+    serving = asyncio.ensure_future(schedule.serve())
+    try:
+        yield bound
+    finally:
+        serving.cancel()
+        await server.stop()
+        strangers.close()
 
 
 class HttpServer:

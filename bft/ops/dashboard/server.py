@@ -8,11 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.common.config import Address
-from bft.common.net.http import Document, HttpServer, Page
-from bft.common.net.schedule import Schedule
-from bft.common.net.strangers import Strangers
-from bft.common.net.tcp import explain
-from bft.errors import EnvironmentFailure
+from bft.common.net.http import Document, Page, serving_pages
 from bft.ops.dashboard.figures import Figures
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import describe
@@ -33,23 +29,10 @@ async def serve(cluster: ClusterDirectory, address: Address, *, ready: Callable[
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    schedule = Schedule(lambda: strangers.serve())  # noqa: PLW0108 (each needs the other)
-    strangers: Strangers = Strangers(time, schedule.wake)
-    server = HttpServer(_pages(_Condition(cluster)), strangers, _POLICY)
-    try:
-        port = server.start(address).port
-    except OSError as error:
-        raise EnvironmentFailure(
-            f"could not listen on {address}: {explain(error)}; choose another --port or --listen"
-        ) from error
-    serving = asyncio.ensure_future(schedule.serve())
-    try:
-        ready(Address(address.host, port))
+    pages = _pages(_Condition(cluster))
+    async with serving_pages(pages, address, advice="choose another --port or --listen", headers=_POLICY) as bound:
+        ready(Address(address.host, bound.port))
         await stop.wait()
-    finally:
-        serving.cancel()
-        await server.stop()
-        strangers.close()
 
 
 class _Condition:

@@ -370,7 +370,7 @@ async def test_idle_sockets_from_many_addresses_do_not_lock_out_clients(director
 
 
 async def test_an_unauthenticated_connection_can_be_evicted_right_after_a_reset(directory):
-    """Closing writes a TLS alert, and the failed write reports input.  That used to raise and stop the replica."""
+    """Closing writes a TLS alert, and the failed write reports input.  An exception would stop the replica."""
     identity = replica_identity(directory, 0)
     config = replica_config(directory, 0).cluster
     limits = Limits.of(config.parameters)
@@ -481,7 +481,7 @@ async def test_one_read_returns_a_bounded_number_of_frames_and_no_heartbeat(dire
 
 
 async def test_a_closed_connection_does_not_become_readable_again(directory):
-    """Its owner keeps reading while it is readable, so a damaged record used to keep the event loop busy forever."""
+    """Its owner keeps reading while it is readable, so a damaged record could keep the event loop busy forever."""
     async with accepted(directory) as (connection, client):
         damaged = client.encrypt(QUERY)[:-16] + bytes(16)
         await client.write(damaged + client.encrypt(QUERY))

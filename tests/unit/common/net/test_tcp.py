@@ -39,7 +39,7 @@ def two_addresses(monkeypatch):
     "answers", [[["127.0.0.2", "127.0.0.1"]], [["127.0.0.2"], ["127.0.0.1"]]], ids=["a second address", "a new address"]
 )
 async def test_another_address_is_tried_while_the_first_drops_all_packets(monkeypatch, answers):
-    """The second case is a pod that was replaced, for which peers and clients used to wait ten seconds."""
+    """The second case is a pod that was replaced, for which nobody should wait until the attempt times out."""
     monkeypatch.setattr(tcp, "resolve", AsyncMock(side_effect=answers))
     with ExitStack() as stack:
         port = stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]

@@ -1,38 +1,28 @@
 """The background thread on which a blocking client runs its `Client` in one process.
 
-gevent may patch the standard library at any time.  The thread is a real one even then, and it shares only real locks
-with its callers, because gevent's locks and queues are not made for several threads.
+Everything that depends on whether the callers are threads or greenlets is in `_gevent`.
 """
 
-import _thread
 import asyncio
 import atexit
 import logging
 import os
-import select
-import selectors
-import socket
-import sys
-import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from importlib import import_module
 from types import AsyncGeneratorType
 from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakSet
 
 from bft.client._client import Client
 from bft.client._errors import ClientClosed, closed_error
+from bft.client._gevent import MainHub, ThreadEvent, UnpatchedLoop, new_reentrant_lock, release_rule, thread_id
 from bft.client._held_leases import CLEAN_UP_S
-from bft.common.net.forks import OwningProcess, start_thread, unpatched
+from bft.common.net.forks import OwningProcess, start_thread
 
 _FAILING_S: Final = 2.0  # how long calls get to notice that the client has closed, before they are cancelled
 _PAUSE_S: Final = 2.0  # how long a fork waits for a thread to pause
 
 _log: Final = logging.getLogger("bft.client")
-_new_lock: Final = unpatched(_thread, "allocate_lock")
-_new_reentrant_lock: Final = unpatched(_thread, "RLock")
-_thread_id: Final = unpatched(_thread, "get_ident")
 
 
 class _Held(Protocol):
@@ -44,52 +34,7 @@ H = TypeVar("H", bound=_Held)
 
 # A child keeps its parent's entries forever, so that their finalisers never run in the wrong process.
 _running: Final[set["ClientThread"]] = set()
-_forks_in_progress: Final[dict[int, "_Event"]] = {}  # by the forking thread; set when the fork is over
-
-
-class _Event:
-    """An event that one thread sets, and that other threads or their greenlets wait for."""
-
-    def __init__(self) -> None:
-        self._is_set = False
-        self._gate = _new_lock()  # locked until the event is set
-        self._gate.acquire()
-        self._watchers: list[Any] = []  # gevent's, one for each waiting greenlet
-        self._waking = _new_reentrant_lock()  # so that a watcher is not closed while it is used
-
-    def set(self) -> None:
-        if self._is_set:
-            return
-        self._is_set = True
-        self._gate.release()
-        with self._waking:
-            for watcher in self._watchers:
-                watcher.send()
-
-    def block_thread(self, timeout_s: float | None) -> None:
-        """Wait without letting any other greenlet of this thread run."""
-        if self._gate.acquire(timeout=-1 if timeout_s is None else timeout_s):
-            self._gate.release()
-
-    def wait(self, timeout_s: float | None = None) -> None:
-        """Wait as a socket would, so that under gevent the other greenlets keep running."""
-        gevent = _gevent()
-        # The hub, which runs signal handlers, cannot yield.
-        if gevent is None or gevent.getcurrent() is gevent.get_hub():
-            self.block_thread(timeout_s)
-            return
-        woken = import_module("gevent.event").Event()
-        # Any thread may use this kind of watcher.  It also tells the hub that this greenlet is not deadlocked.
-        with gevent.get_hub().loop.async_() as watcher:
-            watcher.start(woken.set)
-            self._watchers.append(watcher)
-            try:
-                if not self._is_set:
-                    woken.wait(timeout_s)
-            finally:
-                with self._waking:
-                    self._watchers.remove(watcher)
-                watcher.stop()
+_forks_in_progress: Final[dict[int, ThreadEvent]] = {}  # by the forking thread; set when the fork is over
 
 
 class _Call(Generic[T]):
@@ -98,7 +43,7 @@ class _Call(Generic[T]):
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         self._coroutine = coroutine
         self.task: asyncio.Task[T]  # set by `start`
-        self.ended: Final = _Event()
+        self.ended: Final = ThreadEvent()
 
     def start(self) -> None:
         self.task = asyncio.create_task(self._coroutine)
@@ -108,21 +53,6 @@ class _Call(Generic[T]):
         if not task.cancelled():
             task.exception()  # otherwise asyncio would log an error that nobody waits for
         self.ended.set()
-
-
-class _Selector(selectors.PollSelector):
-    """Unlike epoll, poll keeps no state in the kernel that a forked child would share."""
-
-    _selector_cls = unpatched(select, "poll")  # gevent replaces this attribute of the base class
-
-
-class _Loop(asyncio.SelectorEventLoop):
-    """An event loop without gevent's sockets, which belong to the thread that created them and fail once it ends."""
-
-    def __init__(self) -> None:
-        super().__init__(_Selector())
-        self._ssock: socket.socket = _real_socket(self._ssock)  # the pair through which other threads wake the loop
-        self._csock: socket.socket = _real_socket(self._csock)
 
 
 class ClientThread:
@@ -135,13 +65,13 @@ class ClientThread:
         self.is_closed = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread_id: int | None = None  # while the thread runs
-        self._ended: Final = _Event()
-        self._hub: Any = None  # gevent's event loop in the main thread, once that thread has made a call
+        self._ended: Final = ThreadEvent()
+        self._hub: Final = MainHub()  # found once the main thread has made a call
         self._iterators: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
-        self._blocks: dict[asyncio.Event, Callable[[], bool]] = {}  # `_release_rule`, by the event that releases it
+        self._blocks: dict[asyncio.Event, Callable[[], bool]] = {}  # `release_rule`, by the event that releases it
         # Held while submitting and while starting to close, so that nothing is submitted to a loop that is stopping.
         # Reentrant because the garbage collector may finalise an abandoned `watch` even while this thread holds it.
-        self._submitting = _new_reentrant_lock()
+        self._submitting = new_reentrant_lock()
 
     # --- in the application's threads
 
@@ -178,7 +108,7 @@ class ClientThread:
     def hold(self, block: AbstractAsyncContextManager[H]) -> Iterator[H]:
         """Hold a lease or a lock, and release it even if the caller is interrupted while acquiring it."""
         outcomes: list[H | Exception] = []
-        has_outcome = _Event()
+        has_outcome = ThreadEvent()
         release = asyncio.Event()
         call = None
 
@@ -187,7 +117,7 @@ class ClientThread:
             has_outcome.set()
 
         try:
-            self._blocks[release] = _release_rule()
+            self._blocks[release] = release_rule()
             call = self._submit_to_wait(_hold(block, report, release))
             has_outcome.wait()
             held = outcomes[0]
@@ -236,9 +166,9 @@ class ClientThread:
             # A signal handler may have interrupted this thread while it held a lock that the other one needs.
             self._ended.wait(CLEAN_UP_S + 2 * _FAILING_S)
 
-    def pause_until(self, resume: _Event) -> None:
+    def pause_until(self, resume: ThreadEvent) -> None:
         """Make the thread wait between two callbacks, and return once it does."""
-        paused = _Event()
+        paused = ThreadEvent()
 
         def pause() -> None:
             self.client._doubt_session()  # the sessions of many short-lived children can evict it
@@ -250,7 +180,7 @@ class ClientThread:
 
     @property
     def _is_own_thread(self) -> bool:
-        return self._thread_id == _thread_id() and self.process.is_current
+        return self._thread_id == thread_id() and self.process.is_current
 
     def _check_process(self) -> None:
         """Refuse a forked child, before it waits for `_submitting`, which a thread of its parent may have held."""
@@ -263,9 +193,7 @@ class ClientThread:
             raise RuntimeError(
                 "cannot make a blocking call from the client's own thread: do not use the client in a finaliser"
             )
-        gevent = _gevent()
-        if gevent and gevent.get_hub().main_hub:
-            self._hub = gevent.get_hub()
+        self._hub.find()
         return self._submit(coroutine)
 
     def _submit(self, coroutine: Coroutine[Any, Any, T]) -> _Call[T]:
@@ -283,7 +211,7 @@ class ClientThread:
             raise
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        loop = _Loop()
+        loop = UnpatchedLoop()
         loop.call_soon(self.client._start)
         self._loop = loop
         _running.add(self)
@@ -299,7 +227,7 @@ class ClientThread:
     # --- on the thread
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._thread_id = _thread_id()
+        self._thread_id = thread_id()
         try:
             loop.run_forever()
             loop.run_until_complete(self._shut_down())
@@ -356,28 +284,6 @@ async def _hold(
         abandoning.cancel()
 
 
-def _real_socket(sock: socket.socket) -> socket.socket:
-    real: socket.socket = unpatched(socket, "socket")(fileno=sock.detach())
-    real.setblocking(False)
-    return real
-
-
-def _gevent() -> Any:
-    """Return gevent if it has patched this program's sockets, and otherwise None."""
-    if "gevent.monkey" in sys.modules and import_module("gevent.monkey").is_module_patched("socket"):
-        return import_module("gevent")
-    return None
-
-
-def _release_rule() -> Callable[[], bool]:
-    """Return a test of whether closing may release the caller's block: the caller itself closes, or has ended."""
-    if gevent := _gevent():
-        greenlet = gevent.getcurrent()
-        return lambda: greenlet is gevent.getcurrent() or greenlet.dead
-    thread = threading.current_thread()
-    return lambda: thread is threading.current_thread() or not thread.is_alive()
-
-
 def _log_in_greenlet(record: logging.LogRecord) -> bool:
     """Under gevent, pass a record from a client's thread to a greenlet.  Returns whether to log it here instead.
 
@@ -385,9 +291,8 @@ def _log_in_greenlet(record: logging.LogRecord) -> bool:
     that waits for the thread may get LoopExit.
     """
     for thread in list(_running):
-        if thread._is_own_thread and thread._hub is not None and thread._hub.loop is not None:
-            thread._hub.loop.run_callback_threadsafe(_gevent().spawn, _log.handle, record)
-            return False
+        if thread._is_own_thread:
+            return not thread._hub.spawn(_log.handle, record)
     return True
 
 
@@ -401,14 +306,14 @@ def _close_all() -> None:
 
 def _pause_all() -> None:
     """A child inherits every lock that another thread holds, for example in OpenSSL, and could never acquire it."""
-    resume = _Event()
-    _forks_in_progress[_thread_id()] = resume
+    resume = ThreadEvent()
+    _forks_in_progress[thread_id()] = resume
     for thread in list(_running):
         thread.pause_until(resume)
 
 
 def _resume_all() -> None:
-    if resume := _forks_in_progress.pop(_thread_id(), None):
+    if resume := _forks_in_progress.pop(thread_id(), None):
         resume.set()
 
 

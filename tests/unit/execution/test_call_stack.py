@@ -72,6 +72,18 @@ def test_the_recursion_limit_does_not_depend_on_the_stack_of_the_caller(kind: by
     assert len(found) == 1
 
 
+def test_the_recursion_limit_is_the_same_below_a_constructor_that_python_has_specialised() -> None:
+    """Since Python 3.13, such a call counts one level more than it shows frames."""
+
+    class Applied:
+        def __init__(self, state: ReplicatedState, operation: bytes) -> None:
+            self.result = apply(state, operation)
+
+    state = ReplicatedState(Nested())
+    direct = boundary(b"calls", lambda each: apply(state, each))
+    assert {boundary(b"calls", lambda each: Applied(state, each).result) for _ in range(3)} == {direct}
+
+
 def test_a_service_can_recurse_almost_to_the_depth_limit_but_no_further() -> None:
     assert (
         CALL_DEPTH_MAX - 10 < boundary(b"calls", lambda each: apply(ReplicatedState(Nested()), each)) <= CALL_DEPTH_MAX

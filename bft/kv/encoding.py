@@ -3,8 +3,8 @@
 The encoders accept a `str` in place of bytes and encode it as UTF-8.  They raise ValueError if an argument is out of
 range.  The decoders raise ValueError if the bytes are not the expected kind of result.
 
-A service can call the public functions and put the text of such an error into a result.  The texts that those functions
-had in release 0.1.0 must therefore never change.
+A service can call the public functions and put the text of such an error into a result.  A released text must
+therefore never change.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -168,7 +168,7 @@ def override(directory: Path, digest: str, replaces: str | None) -> None:
         if value is not None and not is_code_digest(value):
             raise click.BadParameter("expected the 40 digits that `bft release` prints", param_hint=name)
     replaced = releases.override(directory, digest, replaced=replaces or "")
-    if replaced in ("", digest):
+    if replaced == digest:
         click.echo("the replica runs this release without an override")
         return
     click.echo(f"{digest[:12]} replaces {replaced}; check that this is the same on every replica")

@@ -12,13 +12,26 @@ from bft.protocol.values.declarations import Declarations
 
 
 class Inherited(NamedTuple):
-    """The release that replays the batches up to `until`, which first ran on whichever code was installed.
-
-    That was the rule up to bft 0.3, and still is while a cluster binds no release.
-    """
+    """The release that replays the batches up to `until`, which bft 0.3 executed with whichever code was installed."""
 
     code: str = ""
     until: Seq = 0
+
+
+class OwnOverride(NamedTuple):
+    """An operator's decision to run other code instead of a release.
+
+    It covers one period in which that release is in force, and does not return when the members put it in force again.
+    """
+
+    code: str  # the release that runs instead
+    start: Seq | None = None  # the period's `Releases.in_force_since`, once it is known
+    end: Seq | None = None  # the batch of the next switch, once the replica has seen it
+
+    def applies(self, seq: Seq, in_force_since: Seq) -> bool:
+        """Return whether the override covers the batch after `seq`."""
+        has_ended = self.end is not None and seq >= self.end
+        return not has_ended and self.start in (None, in_force_since)
 
 
 class OwnRelease(NamedTuple):
@@ -26,25 +39,18 @@ class OwnRelease(NamedTuple):
 
     code: str = ""  # the digest of all its files
     objections: tuple[str, ...] = ()  # why it cannot be put in force
-    overrides: Mapping[str, str] = MappingProxyType({})  # the release that runs instead of each replaced one
-    override_ends: Mapping[str, Seq] = MappingProxyType({})  # the batch of the next switch, for those that it has ended
-    override_switches: Mapping[str, Seq] = MappingProxyType({})  # the `in_force_since` to which each one is tied
+    overrides: Mapping[str, OwnOverride] = MappingProxyType({})  # by the release that each one replaces
     inherited: Inherited = Inherited()
 
     def code_after(self, seq: Seq, in_force: str, in_force_since: Seq) -> str:
-        """Return the release that executes the batch after `seq`.  `in_force` is "" if the state binds no release."""
+        """Return the release that executes the batch after `seq`."""
         code = self.inherited.code if seq < self.inherited.until else in_force
-        return self.override_of(code, seq, in_force_since) or code or self.code
+        return self.override_of(code, seq, in_force_since) or code
 
     def override_of(self, code: str, seq: Seq, in_force_since: Seq) -> str:
-        """Return the release that the operator runs instead of `code` after batch `seq`, or "".
-
-        An override does not return when the members put the same release in force again.
-        """
-        has_ended = code in self.override_ends and seq >= self.override_ends[code]
-        if has_ended or self.override_switches.get(code, in_force_since) != in_force_since:
-            return ""
-        return self.overrides.get(code, "")
+        """Return the release that the operator runs instead of `code` after batch `seq`, or ""."""
+        override = self.overrides.get(code)
+        return override.code if override is not None and override.applies(seq, in_force_since) else ""
 
 
 class ReleaseStore(Protocol):

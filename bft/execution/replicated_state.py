@@ -12,6 +12,7 @@ from bft.execution.journal.tree import Emitted
 from bft.execution.operations import Operations
 from bft.execution.position import Position, position_in, read_position
 from bft.execution.reads import Reads
+from bft.execution.running_release import RunningRelease
 from bft.execution.service_calls import ServiceCalls, hooks_of
 from bft.execution.state.snapshot import Snapshot
 from bft.execution.state.store import PausedStore, Store
@@ -30,7 +31,8 @@ class ReplicatedState:
     To execute a batch, call `pass_time`, then `apply_all` for each request, and finally `finish_batch`.
 
     `operations`, `timers` and `in_force` modify the replicated state, while `reads` never does.  All of them reach the
-    service through `calls`.  `checkpoints` keeps earlier states of the store, and `fetch` downloads a peer's state.
+    service through `calls`, and `release` chooses its code.  `checkpoints` keeps earlier states of the store, and
+    `fetch` downloads a peer's state.
 
     Everything that can affect a later result is in the store and therefore covered by the root.  A replica that has
     restarted or adopted a peer's state thus continues exactly like the others.
@@ -43,12 +45,12 @@ class ReplicatedState:
         self.position: Final = Position()
         self.calls: Final = ServiceCalls(service, self._store)
         self.in_force: Final = InForce(self._store, self.position, self.calls)
+        self.release: Final = RunningRelease(self.in_force, self.position, self.calls, self.use_service)
         self._workspace: Final = Workspace(self._store, self.position, self.in_force, self.calls)
         self.records: Final = self._workspace.records
         self.operations = Operations(self._workspace)
-        self.timers: Final = ServiceTimers(self._workspace)
-        self.in_force.on_service_change = self.timers.on_state_changed
-        self.reads: Reads = Reads(self._workspace)
+        self.timers: Final = ServiceTimers(self._workspace, self.release)
+        self.reads: Reads = Reads(self._workspace, self.release)
         self.checkpoints: Final = HeldCheckpoints(self._store, self._record_position, self._adopt)
         self.fetch = StateFetch(self._store, self._adopt)
 
@@ -63,6 +65,13 @@ class ReplicatedState:
         if release:
             self.records.put(SystemRecord.APPROVED_CODE, release.encode())
         self.in_force.use_versions(versions)
+        self.release.choose()
+
+    def use_service(self, service: StateMachine) -> None:
+        """Execute with another release's service.  Call this between batches.  Raises ValueError."""
+        self.calls.use(service)
+        self.in_force.set_service_limits()
+        self.timers.on_state_changed()
 
     def trace_writes(self, written: list[Write]) -> None:
         """Append the service's writes and events to `written` from now on, whenever they are committed."""
@@ -129,6 +138,7 @@ class ReplicatedState:
         if self.in_force.use_pending_settings():
             self.operations.on_new_settings()
         self.in_force.use_pending_versions()
+        self.release.choose()
 
     def apply(
         self, operation: bytes, *, client: bytes, client_name: str, seq: int, time_ns: int, now_ns: int | None = None
@@ -199,3 +209,4 @@ class ReplicatedState:
         self._workspace.space_at_refusal = None if space is None else int.from_bytes(space, signed=True)
         self.timers.load(self.records.get(SystemRecord.TIMER_PAUSE))
         self.in_force.load(Policy.decode(policy) if policy else Policy(), settings, versions)
+        self.release.on_state_adopted()

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.execution.activity import Activity
+from bft.execution.running_release import RunningRelease
 from bft.execution.state.system_records import SystemRecord
 from bft.execution.workspace import Workspace
 from bft.protocol.contract.state_machine import Context, DueTimes
@@ -18,7 +19,8 @@ _FAILED: Final = object()
 class ServiceTimers:
     """Runs due timers at the start of each batch, without charging any tenant.  After a failure, all timers pause."""
 
-    def __init__(self, workspace: Workspace) -> None:
+    def __init__(self, workspace: Workspace, release: RunningRelease) -> None:
+        self._release: Final = release
         self._workspace: Final = workspace
         self._calls: Final = workspace.calls
         self._due = DueTimes()
@@ -46,7 +48,7 @@ class ServiceTimers:
 
         `lead_ns` is how far the wall clock is ahead of the agreed clock.  The lead grows with every outage.
         """
-        if not self._workspace.in_force.may_execute:
+        if not self._release.may_execute:
             return None
         return _earlier(self._service_due_ns(lead_ns), self._workspace.events.due_ns)
 

@@ -31,9 +31,9 @@ def check_needed_releases(
         cluster = config.cluster
         if config.data.exists() and not os.access(config.data, os.R_OK | os.X_OK):
             raise EnvironmentFailure(f"cannot read {config.data}; run this as the user that owns the replica")
-        note = ReleaseNote.read(config.data).taken_over(installed)
-        if overriding and note.approved:
-            note = note.overriding(note.approved[0], installed)
+        note = ReleaseNote.read(config.data, installed)
+        if overriding and note.in_force:
+            note = note.overriding(note.in_force, installed)
         for digest in sorted(note.executed_after_start - {installed}):
             release = find_by_digest(cluster.service, digest, [config.data / KEPT_RELEASES, *folders])
             if release is None and digest == in_force:

@@ -171,7 +171,7 @@ class Node:
         code = code or LocalReleases(config)
         self._code: Final = code
         self._state = _new_state(cluster, code, make_state) if handoff is None else handoff.state
-        self._state.in_force.replica_keys = tuple(cluster.replica_keys)
+        self._state.release.replica_keys = tuple(cluster.replica_keys)
         self.executor: Final = BatchExecutor(cluster.parameters, CertifiedMemberKeys(cluster), self._state)
         if handoff is None:
             self.executor.admin_commands.revocations.inherit_all(cluster.revocations)
@@ -367,7 +367,7 @@ class Node:
 
         Raises StorageFailure, for example if the disk is too full for the blocks, or StateDamage.
         """
-        _log.info("starting a new process", release=self._state.in_force.running, after=self.core.last_executed)
+        _log.info("starting a new process", release=self._state.release.code, after=self.core.last_executed)
         paused = self.rounds.pause()
         if self.data.snapshots is not None:
             await self.data.snapshots.commit()
@@ -431,7 +431,7 @@ class Node:
                 self._observations.note(effect, in_view=self.core.view)
 
     def _on_traced(self, trace: BatchTrace) -> None:
-        self._results.on_batch(trace, self._state.in_force.running)
+        self._results.on_batch(trace, self._state.release.code)
 
     def on_replied(self, seq: Seq) -> None:
         self._observations.phases.passed(seq, Phase.REPLIED)
@@ -477,8 +477,7 @@ class Node:
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         in_force = self._state.in_force
-        release = in_force.approved_code if in_force.is_bound else ""
-        self._roll_caller.ask_newcomers(proposal, in_force.versions, release)
+        self._roll_caller.ask_newcomers(proposal, in_force.versions, in_force.approved_code)
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return StateProof.of(self.config.cluster, stable, state, key, self._state.reads.referred_key).encode()

@@ -1,11 +1,14 @@
 """Starting a replica from the state in its data directory, or from the genesis state of a restored cluster."""
 
+from typing import Final
+
 import structlog
 
 from bft.common.config import ClusterConfig, ReplicaConfig
-from bft.errors import DataDirectoryError, ForeignDataError
+from bft.errors import DataDirectoryError, ForeignDataError, Outdated
 from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.running_release import Readiness
 from bft.protocol.messages import GENESIS
 from bft.protocol.rules.versions import OLDEST
 from bft.replica.rounds.rounds import PausedRounds, Rounds
@@ -13,15 +16,15 @@ from bft.replica.storage.backup import read_genesis
 from bft.replica.storage.directory import DataDirectory, Recovered
 from bft.replica.storage.snapshot import Saved, SnapshotStore
 
+_UPGRADE_AND_SAVE: Final = (
+    "start the replica with it, and run `bft cluster upgrade DIR` and then `bft backup DIR --fresh --out FILE`"
+)
 _log = structlog.get_logger()
 
 
 def require_supported_version(config: ReplicaConfig, versions: Versions) -> None:
     """Raise Outdated if the replica's data needs a retired version of execution."""
-    versions.require_not_retired(
-        f"refusing to start (nothing was changed): {config.data}",
-        "start the replica with it, and run `bft cluster upgrade DIR` and then `bft backup DIR --fresh --out FILE`",
-    )
+    versions.require_not_retired(f"refusing to start (nothing was changed): {config.data}", _UPGRADE_AND_SAVE)
 
 
 def set_initial_versions(cluster: ClusterConfig, state: ReplicatedState) -> None:
@@ -44,7 +47,7 @@ def recover(
     """Recover the replicated state and a new core from the data directory.  Returns False if there was nothing to do.
 
     Raises DataDirectoryError if the snapshot's head is damaged, or if this version cannot read the snapshot.
-    Raises Outdated if the replica would have to continue under a retired version of execution.
+    Raises Outdated if the replica would have to continue under a retired version of execution, or without a release.
     """
     store = data.snapshots
     saved = recovered.saved
@@ -78,11 +81,17 @@ def recover(
 
 def _require_usable_state(config: ReplicaConfig, recovered: Recovered, state: ReplicatedState) -> None:
     """After a lost disk the replica fetches a later state, so the one that it has says nothing about the cluster."""
+    if state.release.readiness is not Readiness.NEEDS_LATER_STATE:
+        return
     versions = state.in_force.versions
-    if not (recovered.amnesiac or recovered.rejoining):
-        require_supported_version(config, versions)
-    elif versions.is_retired:
-        _log.info("the state's version of execution is retired, so a later state is needed", version=versions.bft)
+    if recovered.amnesiac or recovered.rejoining:
+        _log.info("the state is too old to execute from, so a later state is needed", version=versions.bft)
+        return
+    require_supported_version(config, versions)
+    raise Outdated(
+        f"refusing to start (nothing was changed): {config.data} names no release of {config.cluster.service}; use "
+        f"bft 0.5 first: {_UPGRADE_AND_SAVE}"
+    )
 
 
 def _open(store: SnapshotStore, saved: Saved, state: ReplicatedState) -> bool:

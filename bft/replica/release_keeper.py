@@ -10,8 +10,9 @@ from bft.common.config.status import ApprovedTerms, ReleaseStatus
 from bft.common.releases.dependencies import dependency_warnings
 from bft.errors import ServiceError
 from bft.execution.governance.versions import Versions
-from bft.execution.own_release import Inherited, OwnRelease
+from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.running_release import Readiness
 from bft.protocol.messages import Seq
 from bft.protocol.rules.versions import NEWEST
 from bft.replica.local_releases import LocalReleases
@@ -31,8 +32,11 @@ class ReleaseKeeper:
         self._releases: Final = releases
         self._code: Final = releases.installed
         self._state: Final = state
+        self._running: Final = state.release
         self._data: Final = data
-        self._note = self._written = ReleaseNote.read(data)
+        self._note = ReleaseNote.read(data, releases.installed_code)
+        self._written: ReleaseNote | None = None  # by this process
+        self._needed_on_disk = self._note.needed
         self._has_started = False
         self._has_failed = False  # the last attempt to save
         self._logged = releases.installed_code, ""  # the running release, and its obstacle
@@ -40,38 +44,19 @@ class ReleaseKeeper:
         if release is None:
             return
         self._warnings = dependency_warnings(release)
-        self._check_declarations()
-        self._note = self._note.taken_over(release.digest)
-        own = OwnRelease(release.digest, tuple(self._code.objections))
-        state.in_force.known_versions = Versions(NEWEST, self._code.version)
-        state.in_force.use_releases(self._with_note(own), releases, is_deferred=True)
-        state.in_force.on_release_change = self._on_change
-
-    def _with_note(self, own: OwnRelease) -> OwnRelease:
-        note = self._note
-        inherited = note.inherited or Inherited()
-        return own._replace(
-            overrides=note.overrides,
-            override_ends=note.override_ends,
-            override_switches=note.override_switches,
-            inherited=inherited,
-        )
-
-    def _check_declarations(self) -> None:
         declared = self._note.declared
-        conflicts = [] if declared is None else declared.conflicts_with(self._code)
-        if declared is None or not conflicts:
-            return
-        refusal = refusal_for(conflicts, declared.version)
-        if declared.is_binding:
-            raise ServiceError(f"refusing to start (nothing was changed): {refusal}")
-        _log.warning("a cluster that binds its release would refuse this start", reason=refusal)
+        if declared is not None and (conflicts := declared.conflicts_with(self._code)):
+            raise ServiceError(f"refusing to start (nothing was changed): {refusal_for(conflicts, declared.version)}")
+        own = OwnRelease(release.digest, tuple(self._code.objections), self._note.overrides, self._note.inherited)
+        self._running.known_versions = Versions(NEWEST, self._code.version)
+        self._running.use_releases(own, releases, is_deferred=True)
+        self._running.on_change = self._on_change
 
     def start(self) -> None:
         """Start saving.  Call this after recovery, just before the replica starts serving."""
         if self._code.release is None or self._has_started:
             return
-        self._state.in_force.load_release()  # a first start has had nothing to recover
+        self._running.load()  # a first start has had nothing to recover
         self._has_started = True
         for objection in self._code.objections:
             _log.warning("this service cannot be a release", reason=objection)
@@ -84,31 +69,34 @@ class ReleaseKeeper:
             return
         note = self._note.once_saved(checkpoint)
         if note != self._note or self._has_failed:
-            self._note = note
-            self._state.in_force.own = self._with_note(self._state.in_force.own)
+            self._use_note(note)
             self._save()
+
+    def _use_note(self, note: ReleaseNote) -> None:
+        self._note = note
+        self._running.own = self._running.own._replace(overrides=note.overrides, inherited=note.inherited)
 
     def _on_change(self) -> None:
         in_force = self._state.in_force
+        running = self._running
         seq = self._state.position.seq
-        approved = in_force.approved_codes if in_force.is_bound else ()
-        self._note = self._note.after(seq, approved, in_force.releases.in_force_since)
-        in_force.own = self._with_note(in_force.own)
+        approved = in_force.approved_codes if running.code else ()
+        self._use_note(self._note.after(seq, approved, in_force.releases.in_force_since))
         if not self._has_started:
             return
-        runs_installed = in_force.may_execute and in_force.running == in_force.own.code
-        if seq == self._note.seq and runs_installed and not in_force.is_overridden:
+        runs_installed = running.may_execute and running.code == running.own.code
+        if seq == self._note.seq and runs_installed and not running.is_overridden:
             version = in_force.versions.service
-            declared = Declared(version, in_force.is_bound, self._code.declarations(version))
-            self._note = replace(self._note, declared=declared)
+            self._note = replace(self._note, declared=Declared(version, self._code.declarations(version)))
         self._save()
-        if in_force.is_switching or self._logged == (in_force.running, in_force.obstacle):
+        is_settled = running.readiness in (Readiness.READY, Readiness.NEEDS_OPERATOR)
+        if not is_settled or self._logged == (running.code, running.obstacle):
             return
-        self._logged = in_force.running, in_force.obstacle
-        if not in_force.obstacle:
-            _log.info("executing with a release", release=in_force.running, installed=in_force.own.code, after=seq)
+        self._logged = running.code, running.obstacle
+        if running.may_execute:
+            _log.info("executing with a release", release=running.code, installed=running.own.code, after=seq)
         else:
-            _log.error("not executing requests", release=in_force.running, reason=in_force.obstacle)
+            _log.error("not executing requests", release=running.code, reason=running.obstacle)
 
     def _save(self) -> None:
         note = self._note
@@ -124,8 +112,9 @@ class ReleaseKeeper:
                 )
             self._has_failed = True
             return
-        for code in self._written.needed - note.needed:
+        for code in self._needed_on_disk - note.needed:
             self._releases.discard(code)
+        self._needed_on_disk = note.needed
         self._written = note
         self._has_failed = False
 
@@ -134,8 +123,8 @@ class ReleaseKeeper:
 
         On a replica that is not executing, the note may contain a later digest than the state does.
         """
-        if self._state.position.seq < self._note.seq and self._note.approved:
-            return self._note.approved[0]
+        if self._state.position.seq < self._note.seq and self._note.in_force:
+            return self._note.in_force
         return self._state.in_force.approved_code
 
     def status(self) -> ReleaseStatus | None:
@@ -143,16 +132,17 @@ class ReleaseKeeper:
         in_force = self._state.in_force
         if self._code.release is None:
             return None
-        own = in_force.own
+        running = self._running
+        own = running.own
         successor = in_force.releases.successor(own.code)
-        obstacle = "" if successor is None or not in_force.may_execute else in_force.obstacle_to(successor)
+        obstacle = "" if successor is None or not running.may_execute else running.obstacle_to(successor)
         return ReleaseStatus(
             code=own.code,
-            is_bound=in_force.is_bound,
-            may_execute=not in_force.obstacle,
-            is_overridden=in_force.is_overridden,
-            running=in_force.running,
-            obstacle=in_force.obstacle,
+            is_bound=running.readiness is not Readiness.NEEDS_LATER_STATE,
+            may_execute=not running.obstacle,
+            is_overridden=running.is_overridden,
+            running=running.code,
+            obstacle=running.obstacle,
             is_published=in_force.releases.is_published,
             successors=[each.release.code for each in in_force.releases.successors],
             terms=[

@@ -516,7 +516,7 @@ class Liar:
         proposals = list(victim.executor.admin_commands.proposals.waiting.values())
         if proposals and chance.random() < 0.5:
             return list(filter(None, [host.say_ready(proposals[0]) for host in signers]))
-        code = in_force.own.code or "0" * CODE_DIGITS
+        code = victim.state.release.own.code or "0" * CODE_DIGITS
         places = [in_force.releases.next_place(host.key, code, in_force.rules) for host in signers]
         subjects: list[Override | Runs] = [
             *[successor.release for successor in in_force.releases.successors],

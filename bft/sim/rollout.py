@@ -64,7 +64,8 @@ class Rollout:
         """Describe what is still missing from the upgrade at these running replicas, or return "" if it is finished."""
         for host in hosts:
             in_force = host.state.in_force
-            if (in_force.approved_code, in_force.versions) != (SUCCESSOR.code, UPGRADED) or not in_force.may_execute:
+            is_in_force = (in_force.approved_code, in_force.versions) == (SUCCESSOR.code, UPGRADED)
+            if not (is_in_force and host.state.release.may_execute):
                 return "the successor has not taken effect"
             if not all(report.is_complete for report in host.state.reads.migrations()):
                 return "the migration has not finished"

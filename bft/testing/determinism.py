@@ -288,7 +288,7 @@ def _run_incarnation(
             for role in roles:
                 grant(state, client, role)
     newest = state.calls.service.version
-    declared = state.in_force.encoded_declarations(newest)
+    declared = state.release.encoded_declarations(newest)
     trail = []
     result = b""
     for number, step in steps:

@@ -74,11 +74,9 @@ class Installer:
 
         The replicas of the cluster `instead_of` are set aside first.
         """
-        unbound = [o for o in self._observations if o.reachable and not release_of(o.status).is_bound]
         service = software.choose_service(
             self._cluster,
             approved_releases(self._observations, self._quorums),
-            is_unbound=len(unbound) >= self._quorums.quorum,
             unapproved=unapproved,
             report=self._report,
         )

@@ -56,12 +56,12 @@ class Service(NamedTuple):
 
 
 def choose_service(
-    cluster: ClusterDirectory, approved: Approved | None, *, is_unbound: bool, unapproved: bool, report: Report
+    cluster: ClusterDirectory, approved: Approved | None, *, unapproved: bool, report: Report
 ) -> Service | None:
     """Choose a release with which a replica would work after a reboot, or None for the key-value store.
 
-    `approved` is None if the replicas do not answer, or if `is_unbound`, which means that they need no approval.  With
-    `unapproved`, the release on this machine's path is chosen regardless.  Raises BftError.
+    `approved` is None if the replicas do not answer.  With `unapproved`, the release on this machine's path is chosen
+    regardless.  Raises BftError.
     """
     service = cluster.config.service
     if service == KEY_VALUE:
@@ -70,7 +70,7 @@ def choose_service(
     if installed is not None and installed.objection:
         raise ServiceError(installed.objection)
     digests = [*reversed(approved.successors), approved.in_force] if approved else []
-    if installed is not None and (unapproved or is_unbound or installed.digest in digests):
+    if installed is not None and (unapproved or installed.digest in digests):
         return Service(installed, replaces=True)
     known = [release_with(digest, cluster) for digest in digests]
     if approved is None:

@@ -7,7 +7,7 @@ import pytest
 
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ProcessCluster, make, make_patient, stop
-from tests.e2e.shop import SERVICE, Found, FoundMembers, ShopCode, make_shop, unbind
+from tests.e2e.shop import SERVICE, Found, FoundMembers, ShopCode, make_shop
 
 
 @pytest.fixture(scope="module")
@@ -61,13 +61,6 @@ def found(tmp_path: Path, code: ShopCode) -> Iterator[Found]:
 def shop(found: Found) -> ProcessCluster:
     """Like `cluster`, but with the unchanged `Shop` as its release."""
     return found()
-
-
-@pytest.fixture
-def unbound(shop: ProcessCluster) -> ProcessCluster:
-    """Like `shop`, but without a release in force, so the replicas run whatever is installed."""
-    unbind(shop)
-    return shop
 
 
 @pytest.fixture

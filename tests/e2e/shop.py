@@ -1,12 +1,9 @@
 """A user's service whose code a test changes, and clusters that run it."""
 
 import os
-import re
-import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from bft.common.releases.kept import KEPT_RELEASES
 from bft.errors import ExitCode
 from bft.execution.governance.policy import Policy
 from bft.execution.governance.versions import Versions
@@ -81,18 +78,6 @@ def make_shop(directory: Path, versions: Versions | None = None) -> ProcessClust
     plan = MemberPlan(replicas=4, base_port=free_base_port(7))
     create_cluster(directory, plan, Terms(service=SERVICE, versions=versions, policy=Policy()))
     return ProcessCluster(directory)
-
-
-def unbind(cluster: ProcessCluster) -> None:
-    """Remove the release's digest from a cluster that has not run yet.
-
-    Its replicas then run whatever is installed, until an upgrade puts a release in force.
-    """
-    for directory in (cluster.directory, *cluster.directory.glob("replica-*")):
-        path = directory / "cluster.toml"
-        path.write_text(re.sub(rf"{SERVICE}@\w+", SERVICE, path.read_text()))
-    # Otherwise the replicas would search this folder, and might find a release that a later command keeps there.
-    shutil.rmtree(cluster.directory / KEPT_RELEASES)
 
 
 def call(cluster: ProcessCluster, *words: str, code: int = 0) -> str:

@@ -237,21 +237,8 @@ def test_the_approved_release_stays_active_on_new_and_restored_replicas(
         stop(restored)
 
 
-def test_code_that_cannot_be_a_release_runs_unbound_with_a_warning_and_blocks_upgrades_until_fixed(
-    unbound: ProcessCluster, code: ShopCode
-) -> None:
-    source = code.directory / "shop.py"
-    mended = source.read_text()
-    record = "import msgspec\nclass Note(msgspec.Struct):\n    at: int = msgspec.field(default_factory=time.time_ns)\n"
-    source.write_text(mended.replace("class Shop", record + "class Shop") + "    notes = Table[str, Note]()\n")
-    unbound.up()
-    assert call(unbound, "sell", "item=vase") == "100"
-    assert re.search("cannot be a release: a row of Shop.notes.at has a `default_factory`", findings(unbound))
-    assert "default_factory" in upgrade(unbound, ExitCode.SERVICE)
-    source.write_text(mended)
-    unbound.bft("cluster", "restart", unbound.directory, "--together")
-    assert f"version {NEWEST}.1, with the code {code_digest(SERVICE)}" in upgrade(unbound)
-    until_all_take_part(unbound)
-    # Early replies precede execution.
-    wait_until(lambda: all(each.get("is_published") for each in releases_of(unbound)))
-    assert findings(unbound) == ""
+def test_a_replica_refuses_a_state_that_names_no_release(shop: ProcessCluster) -> None:
+    path = shop.replica(0) / "cluster.toml"
+    path.write_text(re.sub(rf"{SERVICE}@\w+", SERVICE, path.read_text()))
+    said = shop.bft("cluster", "up", shop.directory, "--replica", "0", code=ExitCode.OUTDATED)
+    assert f"names no release of {SERVICE}; use bft 0.5 first" in said

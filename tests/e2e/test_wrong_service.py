@@ -44,26 +44,28 @@ def are_wals_written(cluster: ProcessCluster) -> bool:
 # --- changed results
 
 
-def test_changed_results_abort_a_rolling_restart_and_the_old_code_still_starts(
-    unbound: ProcessCluster, code: ShopCode
+def test_changed_results_abort_a_rolling_restart_and_the_replica_starts_once_the_cause_is_removed(
+    found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    unbound.up()
-    assert call(unbound, "sell", "item=vase") == "100"
-    wait_until(lambda: executed(unbound) == [3] * 4)
-    code.install(price=90)
-    told = unbound.bft("cluster", "restart", unbound.directory, code=ExitCode.SERVICE)
-    assert re.search(r"refusing to start.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
+    code.install(price=DISCOUNTED)
+    shop = found()
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    wait_until(lambda: executed(shop) == [FIRST_CALL + 1] * 4)
+    monkeypatch.setenv(DISCOUNT, "10")
+    told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
+    assert re.search(rf"refusing to start.* request \d+ of default \(sell\) in batch {FIRST_CALL} ", told)
     assert told.count("refusing to start") == 1
-    assert runs(unbound).count(False) == 1
-    another = 3 if runs(unbound)[3] else 2
-    assert "refusing to start" in doctor(unbound, ExitCode.OK)
-    unbound.bft("cluster", "up", unbound.directory, code=ExitCode.SERVICE)  # a second start is refused too
+    assert runs(shop).count(False) == 1
+    another = 3 if runs(shop)[3] else 2
+    assert "refusing to start" in doctor(shop, ExitCode.OK)
+    shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # a second start is refused too
 
-    code.install(price=100)
-    unbound.up()
+    monkeypatch.delenv(DISCOUNT)
+    shop.up()
     # From now on, every quorum needs the refused replica.
-    unbound.bft("cluster", "down", unbound.directory, "--replica", str(another))
-    assert call(unbound, "sell", "item=vase") == "200"
+    shop.bft("cluster", "down", shop.directory, "--replica", str(another))
+    assert call(shop, "sell", "item=vase") == "200"
 
 
 def test_a_rolling_restart_stops_at_the_first_divergence_and_can_be_reverted(

@@ -109,7 +109,7 @@ class Announcing(kv.KeyValue):
 
 def executor_of(config: ClusterConfig) -> BatchExecutor:
     state = ReplicatedState(Announcing())
-    state.in_force.known_versions = Versions(3, 2)
+    state.release.known_versions = Versions(3, 2)
     state.set_initial_versions(Versions(3, 1))
     return BatchExecutor(config.parameters, CertifiedMemberKeys(config), state)
 

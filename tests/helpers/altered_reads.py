@@ -11,7 +11,7 @@ class AlteredReads(ReplicatedState):
 
     def __init__(self, service: StateMachine) -> None:
         super().__init__(service)
-        self._true = Reads(self._workspace)
+        self._true = Reads(self._workspace, self.release)
         vars(self.reads).update(answer=self._answer, poll=self.poll, poll_events=self.poll_events)
 
     def _answer(self, context: ReadContext, operation: bytes) -> bytes:

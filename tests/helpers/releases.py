@@ -1,10 +1,19 @@
 """For tests that need the digest of a service's code."""
 
-from bft.common.releases.release import find_release
+from pathlib import Path
+
+from bft.common.releases.release import Release, find_release
+
+_LENDING_FOLDER = Path(__file__).with_name("release")  # contains only the release `lent`
+
+
+def release_of(service: str) -> Release:
+    """The installed release of a service."""
+    release = find_release(service, _LENDING_FOLDER) or find_release(service)
+    assert release is not None
+    return release
 
 
 def code_digest(service: str) -> str:
-    """The digest of the installed release, or of the source alone if the package is too large, as `tests` is."""
-    release = find_release(service)
-    assert release is not None
-    return release.digest or release.source_digest
+    """The digest of the installed release."""
+    return release_of(service).digest

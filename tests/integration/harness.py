@@ -29,6 +29,7 @@ from bft.common.codec import (
 )
 from bft.common.codec.signer import KeySigner
 from bft.common.config import Address, ClusterConfig, Member, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
+from bft.common.releases.kept import keep
 from bft.consensus.effects import Effect
 from bft.consensus.events import Event, Instant
 from bft.consensus.replica import Replica
@@ -48,6 +49,7 @@ from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER, prefix_of
+from tests.helpers.releases import release_of
 
 KEY_VALUE = "bft.kv:KeyValue"
 # For tests that expect view 0 and are not about timeouts, so that a stalled machine causes no view change.
@@ -73,6 +75,7 @@ def make_cluster(
     """Write the files of a cluster whose members take turns to run the replicas, `replica-0` and so on.
 
     Each member has the clients `test` and `admin`, and keeps its keys and clients in `home_of`.
+    A service of the tests is named as in "lent:Registry" (tests/helpers/release/lent.py).
     """
     base = free_base_port(n, apart=n)
     addresses = [Address("127.0.0.1", port) for port in range(base, base + 3 * n)]
@@ -82,10 +85,14 @@ def make_cluster(
         for i in range(n)
     )
     limits = Parameters(n=n, **parameters)
+    release = None if service == KEY_VALUE else release_of(service)
+    if release is not None:
+        keep(directory, release)  # where the processes of replicas find it
     cluster = ClusterConfig(
         cluster=name,
         epoch=0,
         service=service,
+        release="" if release is None else release.digest,
         members=founders,
         replicas=entries,
         parameters=limits,

@@ -14,12 +14,12 @@ from bft.gateways.http.run import listening
 from bft.gateways.http.users import Provider
 from bft.gateways.listener import GatewayListener
 from bft.ops.free_addresses import free_base_port
-from tests.golden.executions.user_roles import POLICY, Office
+from tests.golden.executions.user_roles import POLICY
 from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
 from tests.integration.identity_provider import AUDIENCE, Issuer
 
 MAPPING = RoleMapping.parse("groups", ["cn=finance,dc=north=pay:out", "staff=clerk", "staff=auditor"])
-OFFICE = f"{Office.__module__}:Office"
+OFFICE = "lent:Office"
 GRANTED = Policy(POLICY)
 
 

@@ -76,7 +76,7 @@ async def test_the_python_call_count_is_within_ten_percent_of_the_baseline(case:
     monkeypatch.setattr("bft.common.net.schedule.time", clock)
     monkeypatch.setattr(SpareTime, "expected_ns", lambda _: sys.maxsize)  # no thread decides how rounds interleave
     is_typed = case.startswith("typed")
-    service = f"{__name__}:Counter" if is_typed else KEY_VALUE
+    service = "lent:Counter" if is_typed else KEY_VALUE
     make_cluster(tmp_path, service=service, versions=Versions(NEWEST, 1), **PATIENT)
     names = [f"key-{number}" for number in range(1 if case == "lone put" else BUNDLE)]
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test") as client:

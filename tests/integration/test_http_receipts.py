@@ -16,7 +16,7 @@ from tests.integration.sdk_clients import client_of
 
 @pytest.mark.essential
 async def test_a_receipt_proves_one_operation_without_revealing_those_of_other_callers(tmp_path):
-    make_cluster(tmp_path, durability="memory", service="tests.helpers.emitter:Emitter")
+    make_cluster(tmp_path, durability="memory", service="lent:Emitter")
     async with (
         running_cluster(tmp_path),
         client_of(tmp_path) as client,

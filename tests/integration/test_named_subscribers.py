@@ -1,7 +1,6 @@
 """The service decides by a user's name which events and receipts she gets: on real nodes."""
 
 import asyncio
-import inspect
 from contextlib import aclosing
 from urllib.parse import quote
 
@@ -10,16 +9,18 @@ import pytest
 import bft
 import bft.sync
 from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import UpgradeCommand, Versions
+from bft.execution.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import ignore
+from bft.ops.releases import command_for
+from bft.protocol.contract.events import ACCEPTS_USERS
 from bft.replica.rounds.receipts import Receipts
 from tests.golden.executions.subscribers import Post
-from tests.helpers.releases import code_digest
+from tests.helpers.releases import release_of
 from tests.integration.portals import MAPPING, gateway, portal
 
-POST = f"{Post.__module__}:Post"
 REMEDY = "naming a user requires version 4 of execution, so run `bft cluster upgrade`"
+POST = "lent:Post"
 
 
 async def test_a_user_gets_only_her_own_events_and_receipts_whatever_the_gateway_may_see(tmp_path, issuer):
@@ -57,12 +58,16 @@ async def test_the_blocking_client_sends_the_name(tmp_path):
         assert await client.service(Post).write("owner/alice") == await asyncio.to_thread(first_offset)
 
 
-async def test_a_user_is_refused_with_the_remedy_until_version_4(tmp_path, tmp_path_factory, monkeypatch, issuer):
-    code = tmp_path_factory.mktemp("code")  # an upgrade requires a release, and the tests are too large for one
-    imports = "from bft.service import Context, ReadContext, Service, Topic, operation\n"
-    (code / "post.py").write_text(imports + inspect.getsource(Post))
-    monkeypatch.syspath_prepend(code)
-    async with portal(tmp_path, 3, service="post:Post") as client:
+async def _accepts_users(client: bft.Client) -> bool:
+    try:
+        await client.query(ACCEPTS_USERS)
+    except bft.ApplicationError:
+        return False
+    return True
+
+
+async def test_a_user_is_refused_with_the_remedy_until_version_4(tmp_path, issuer):
+    async with portal(tmp_path, 3, service=POST) as client:
         offset = await client.service(Post).write("owner/carol")
         prefix = "letters/owner%2Fcarol/"
         with pytest.raises(bft.ApplicationError, match=REMEDY):
@@ -75,8 +80,11 @@ async def test_a_user_is_refused_with_the_remedy_until_version_4(tmp_path, tmp_p
                     assert (response.status, (await response.json())["code"]) == (422, "bad_subscription")
 
         async with Administrator.open(tmp_path, identity="admin", timeout_s=60, report=ignore) as administrator:
-            command = UpgradeCommand(Versions(4, 1), code_digest("post:Post"))
-            await administrator.enact(CommandKind.UPGRADE, command.encode())
-        await client.service(Post).write("owner/carol")  # version 4 is in force from here on
+            release = release_of(POST)
+            await administrator.admin.publish(release.encode())
+            await administrator.enact(CommandKind.RELEASE, command_for(release, Post, Versions(4, 1)).encode())
+        async with asyncio.timeout(60):
+            while not await _accepts_users(client):  # noqa: ASYNC110 (the replicas answer the roll call by themselves)
+                await asyncio.sleep(0.05)
         async with aclosing(client.subscribe(prefix, offset=1, user="carol")) as events:
             assert (await anext(events)).offset == offset

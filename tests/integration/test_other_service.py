@@ -14,7 +14,7 @@ from tests.helpers.registry import Registry
 from tests.integration.harness import add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
 
-TYPED = "tests.helpers.registry:Registry"
+TYPED = "lent:Registry"
 KEY_VALUE_CALLS = {
     "put": lambda client: client.put(b"key", b"value"),
     "fast read": lambda client: client.get(b"key"),

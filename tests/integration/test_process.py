@@ -98,6 +98,7 @@ class Names(StateMachine):
 async def test_a_replica_refuses_to_start_if_changed_settings_alter_its_wal_replay(tmp_path, monkeypatch):
     (tmp_path / "names.py").write_text(NAMES)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("UNICODE", "14")
     cluster = make_cluster(tmp_path, 1, service="names:Names")
     async with cluster_of_processes(tmp_path, cluster) as (process,):

@@ -19,7 +19,7 @@ from tests.integration.sdk_clients import cluster_on_a_thread
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("cluster")
-    make_cluster(directory, durability="memory", service="tests.helpers.almanac:Almanac")
+    make_cluster(directory, durability="memory", service="lent:Almanac")
     add_client(directory, "default")
     with cluster_on_a_thread(directory):
         yield directory

@@ -27,7 +27,7 @@ SMALL: dict[str, Any] = {"checkpoint_interval": 8, "window": 16, **PATIENT}
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Takes no checkpoint unless a client asks for one."""
     directory = tmp_path_factory.mktemp("cluster")
-    make_cluster(directory, service="tests.helpers.registry:Registry", journal_interval_ns=3600 * SECOND, **SMALL)
+    make_cluster(directory, service="lent:Registry", journal_interval_ns=3600 * SECOND, **SMALL)
     add_client(directory, "default")
     with cluster_on_a_thread(directory):
         yield directory

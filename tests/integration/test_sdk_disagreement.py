@@ -20,7 +20,7 @@ class Dice(StateMachine):
 
 
 async def test_queries_writes_and_subscriptions_point_to_the_doctor(tmp_path):
-    make_cluster(tmp_path, durability="memory", service=f"{__name__}:Dice")
+    make_cluster(tmp_path, durability="memory", service="lent:Dice")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         for asking in (
             client.query(b""),

@@ -18,7 +18,7 @@ from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
 from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
-SERVICE = "tests.helpers.emitter:Emitter"
+SERVICE = "lent:Emitter"
 
 
 class Liar(AlteredReads):

@@ -24,7 +24,7 @@ from tests.integration.identity_provider import AUDIENCE
 
 pytestmark = pytest.mark.e2e
 
-SERVICE = f"{Yard.__module__}:Yard"
+SERVICE = "lent:Yard"
 HOSTILE = "\x1b[2J\x9b\u202e[/b]"
 
 

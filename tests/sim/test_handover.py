@@ -3,9 +3,9 @@
 import pytest
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.in_force import InForce
 from bft.execution.journal.kept import KeptJournal
 from bft.execution.journal.tree import JournalTree
+from bft.execution.running_release import Readiness, RunningRelease
 from bft.sim.dense import with_typed_service
 from bft.sim.machine.hosts import Host
 from bft.sim.search.shrinking import attempt
@@ -34,14 +34,15 @@ def test_a_switch_of_releases_replaces_the_process_of_a_quorum(monkeypatch):
 
 
 def test_a_second_import_is_noticed(monkeypatch):
-    load = InForce._load
+    prepare = RunningRelease._prepare
 
-    def load_anyway(in_force: InForce, store) -> None:
-        load(in_force, store)
-        if in_force.is_switching:
-            store.load(in_force.running)
+    def load_anyway(running: RunningRelease, store) -> tuple[Readiness, str]:
+        readiness, obstacle = prepare(running, store)
+        if readiness is Readiness.NEEDS_NEW_PROCESS:
+            store.load(running.code)
+        return readiness, obstacle
 
-    monkeypatch.setattr(InForce, "_load", load_anyway)
+    monkeypatch.setattr(RunningRelease, "_prepare", load_anyway)
     assert "two releases" in str(attempt(with_typed_service(calm(1))))
 
 

@@ -33,7 +33,8 @@ from bft.consensus.view_change import ViewChanges
 from bft.consensus.view_change_acks import ViewChangeAcks
 from bft.execution.governance.releases import Runs
 from bft.execution.governance.versions import Versions
-from bft.execution.in_force import InForce
+from bft.execution.replicated_state import ReplicatedState
+from bft.execution.running_release import RunningRelease
 from bft.protocol import messages as m
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
@@ -228,8 +229,8 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_read": ((Replica, "last_prepared", Replica.last_executed), {"queries": True, **STALLS}),
     "check_possible_read": (returns(Recovery, "readable", value=True), {}),
     "check_query_is_answered": (returns(Answers, "_answer_query"), {"queries": True}),
-    "check_release_may_execute": (returns(InForce, "use_service"), {"typed": True}),
-    "check_ready": (returns(InForce, "statement_due", Runs("0" * 40, Versions(4, 1)).encode()), {"typed": True}),
+    "check_release_may_execute": (returns(ReplicatedState, "use_service"), {"typed": True}),
+    "check_ready": (returns(RunningRelease, "statement_due", Runs("0" * 40, Versions(4, 1)).encode()), {"typed": True}),
     "check_journal_checkpoint": (returns(JournalSignatures, "on_signature"), QUICK),
     "check_empty_batch": (returns(EmptyBatches, "primary_needs_one", value=True), {}),
     "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),

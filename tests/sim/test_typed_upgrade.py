@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from bft.execution.in_force import InForce
 from bft.execution.own_release import OwnRelease
+from bft.execution.running_release import RunningRelease
 from bft.service import migrations
 from bft.sim.checkers.invariants import Checker
 from bft.sim.dense import draw_dense, with_typed_service
@@ -125,7 +125,7 @@ def test_a_wrong_value_on_which_all_replicas_agree_is_not_linearizable(monkeypat
 
 
 def test_an_unanswered_roll_call_is_detected(monkeypatch):
-    monkeypatch.setattr(InForce, "statement_due", lambda *_: None)
+    monkeypatch.setattr(RunningRelease, "statement_due", lambda *_: None)
     assert "the successor has not taken effect" in first_violation()
 
 

@@ -71,7 +71,7 @@ class DevState(ReplicatedState):
 
     def __init__(self, service: StateMachine, directory: Path, cluster: str, report: Report) -> None:
         super().__init__(service)
-        self.in_force.known_versions = Versions(NEWEST, sys.maxsize)  # the saved state may have any version
+        self.release.known_versions = Versions(NEWEST, sys.maxsize)  # the saved state may have any version
         self._directory: Final = directory
         self._cluster: Final = cluster
         self._history: Final = History(directory / HISTORY_FILE)
@@ -111,8 +111,8 @@ class DevState(ReplicatedState):
 
     def rebuild(self, twin: Twin, policy: Policy | None) -> str:
         """Run all earlier calls again, report those that fail, and return a summary.  Then use `policy`, if any."""
-        self.in_force.known_versions = Versions(NEWEST, self.calls.service.version)
-        self.in_force.use_versions(self.in_force.known_versions)
+        self.release.known_versions = Versions(NEWEST, self.calls.service.version)
+        self.in_force.use_versions(self.release.known_versions)
         if policy is not None:
             self.set_policy(policy)
         present = self._here()

@@ -66,7 +66,7 @@ class ReleaseStatus(Struct, frozen=True):
     """The status of a custom service's release.  See `bft.execution.governance.releases`."""
 
     code: str = ""  # the digest of the installed release; "" if its code cannot be a release
-    is_bound: bool = False  # the cluster executes only approved releases
+    is_bound: bool = False  # False while the replica waits for a state that names the release in force
     may_execute: bool = True
     is_overridden: bool = False  # the operator has replaced the release in force
     is_published: bool = False  # the journal contains the release in force

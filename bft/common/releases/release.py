@@ -11,10 +11,9 @@ import os
 import sys
 import zipfile
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from hashlib import sha256
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path, PurePosixPath
 from typing import Final, Self
@@ -22,8 +21,7 @@ from typing import Final, Self
 from bft.common.releases.search_path import search_path
 from bft.execution.governance.releases import decode_files, digest_of, encode_files
 from bft.protocol.contract.loader import ServiceNotFound, parts_of
-from bft.protocol.messagepack import pack
-from bft.protocol.rules.limits import CODE_DIGITS, RELEASE_BYTES_MAX, RELEASE_FILES_MAX
+from bft.protocol.rules.limits import RELEASE_BYTES_MAX, RELEASE_FILES_MAX
 
 _COMPILED: Final = (b".pyc", b".so", b".pyd")
 _BOUNDED_METHODS: Final = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)  # a read does not limit the memory of the others
@@ -45,7 +43,6 @@ class Release:
     files: Mapping[bytes, bytes]  # empty if there is an objection
     digest: str  # empty if there is an objection
     objection: str = ""  # why the code cannot be a release
-    source_digest: str = ""  # identifies such code by its Python source
     folder: Path | None = field(default=None, compare=False)  # the import path entry that it was read from, if any
     place: Path | None = field(default=None, compare=False)  # the package or module, in its folder or zip file
 
@@ -117,7 +114,7 @@ def find_release(service: str, within: Path | None = None) -> Release | None:
         objection = f"{name} cannot be a release because {reason}"
     except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile, zlib.error) as error:
         objection = f"{name} cannot be a release because one of its files could not be read: {error}"
-    return Release(name, {}, "", objection, _source_digest(places))
+    return Release(name, {}, "", objection)
 
 
 def _installed_at(name: str) -> list[Path]:
@@ -222,14 +219,3 @@ def _checked(found: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
     if len(encode_files(files)) > RELEASE_BYTES_MAX:
         raise _NotCovered(_TOO_LARGE)
     return files
-
-
-def _source_digest(places: Sequence[Path]) -> str:
-    """Compute a digest of the Python source, for code that cannot be a release."""
-    sources = [(str(path.relative_to(place)), path) for place in places for path in place.rglob("*.py")]
-    sources += [("", place) for place in places if place.is_file()]
-    digest = sha256()
-    for name, path in sorted(sources):
-        with suppress(OSError):  # Python cannot import this file either
-            digest.update(pack((os.fsencode(name), path.read_bytes())))
-    return digest.hexdigest()[:CODE_DIGITS]

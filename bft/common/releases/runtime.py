@@ -20,7 +20,7 @@ def runtime_of(release: Release | None) -> Runtime | None:
     """
     if release is None:
         return None
-    return Runtime(python_version(), release.digest or release.source_digest)
+    return Runtime(python_version(), release.digest)
 
 
 def python_version() -> str:

@@ -50,7 +50,7 @@ class Period:
         self._record = b""
         self._state: Final = ReplicatedState(service)
         if config.service != KEY_VALUE:  # `execute` checks the service's version, because other code may follow
-            self._state.in_force.known_versions = Versions(NEWEST, sys.maxsize)
+            self._state.release.known_versions = Versions(NEWEST, sys.maxsize)
         self._state.calls.on_bug = self._on_bug
         self._state.checkpoints.keep_blocks_in(blocks.store)
         self._executor = self._new_executor()

@@ -201,7 +201,7 @@ class ReleaseChoice:
         self.note_approvals(stated)
         if not stated.rules.switches_code:
             self._could_start_until.update(dict.fromkeys(stated.pending, seq))
-        code = release.digest or release.source_digest
+        code = release.digest
         standing = self._standing(seq, stated, config, release)
         last = self.periods[-1] if self.periods else None
         if last is not None and (last.in_force, last.code, last.standing) == (stated.in_force, code, standing):
@@ -243,7 +243,7 @@ class ReleaseChoice:
 
     def _standing(self, seq: Seq, stated: StatedReleases, config: ClusterConfig, release: Release) -> Standing:
         history = self._history
-        code = release.digest or release.source_digest
+        code = release.digest
         if not stated.in_force:
             return Standing.UNBOUND
         if stated.in_force == code:

@@ -35,7 +35,7 @@ from bft.ops.status.releases import (
     release_findings,
     release_of,
 )
-from bft.ops.status.versions import claimed_code, claimed_versions, require_supported_version
+from bft.ops.status.versions import require_supported_version
 from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.2
@@ -78,14 +78,12 @@ class RollingRestart:
         require_supported_version(earlier, self._quorums)
         release_to_override(self._cluster, left, earlier, is_allowed=False)
         restarted = []
-        has_warned = False
         while left:
             replica, before, began = self._restart_next(left)
             left.remove(replica)
             restarted.append(replica)
             now = self._await_return(replica, before, began)
             self._report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
-            has_warned = has_warned or _warn_of_patch([earlier[replica]], [now[replica]], self._report)
             self._compare_results(restarted, earlier, now)
 
     def _restart_next(self, left: Sequence[int]) -> tuple[int, Verdict, float]:
@@ -263,7 +261,6 @@ def restart_together(
         override_all(cluster, replicas, unapproved, earlier, report)
     if bring_up(cluster, only, timeout_s=timeout_s, report=report):
         require_execution(cluster, timeout_s=timeout_s, report=report)
-    _warn_of_patch(earlier, observe(cluster), report)
 
 
 def require_execution(cluster: ClusterDirectory, *, timeout_s: float, report: Report) -> None:
@@ -339,19 +336,3 @@ def override_note(release: Release) -> str:
         f"the release {release.digest[:12]} will run without an approval, which is recorded in the journal; once the "
         "cluster works again, get it approved with `bft cluster upgrade`"
     )
-
-
-def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], report: Report) -> bool:
-    """Warn and return True if a replica that binds no release has new code for the same version of its service."""
-    for before, after in zip(earlier, now, strict=True):
-        if release_of(after.status).is_bound:
-            continue
-        old = claimed_code(before)[:12]
-        new = claimed_code(after)[:12]
-        if old and new and old != new and claimed_versions(before)[1].service == claimed_versions(after)[1].service:
-            report(
-                f"warning: the service's code has changed from {old} to {new}, but its `version` has not; this is safe "
-                "only if every request still gets the same result"
-            )
-            return True
-    return False

@@ -29,14 +29,8 @@ def release_of(status: ReportedStatus) -> ReleaseStatus:
     return status.release or ReleaseStatus()
 
 
-def approved_code(observations: Sequence[Observation], quorums: Quorums) -> str:
-    """Return the digest of the code in the latest upgrade if f+1 replicas agree on it, and "" otherwise."""
-    said = Counter([o.status.approved_code for o in observations if o.status.approved_code])
-    return next((code for code, count in said.most_common(1) if count >= quorums.weak), "")
-
-
 def approved_releases(observations: Sequence[Observation], quorums: Quorums) -> Approved | None:
-    """Return the approved releases, or None if the cluster is not bound to a release or too few replicas agree."""
+    """Return the approved releases, or None if the service is built in or too few replicas agree."""
     bound = [o for o in observations if release_of(o.status).is_bound]
     said = Counter([o.status.approved_code for o in bound]).most_common(1)
     if not said or said[0][1] < quorums.weak:
@@ -83,7 +77,7 @@ def unused_releases(observations: Sequence[Observation]) -> set[str]:
 
 def _is_unused(status: ReportedStatus) -> bool:
     release = release_of(status)
-    return release.code not in (release.running, status.approved_code, *release.successors)
+    return release.is_bound and release.code not in (release.running, status.approved_code, *release.successors)
 
 
 def is_overridden_by_others(digest: str, observations: Sequence[Observation], quorums: Quorums) -> bool:
@@ -141,10 +135,8 @@ def _problem_at(status: ReportedStatus, advice: Advice, *, needs_override: bool)
             f"the installed release cannot take effect: {release.objection}",
             "if the proposal was wrong, propose the release again with `bft cluster upgrade`",
         )
-    if release.objection and release.is_bound:
-        return f"the installed code cannot be used: {release.objection}", ""
     if release.objection:
-        return f"the service cannot be a release: {release.objection}", ""
+        return f"the installed code cannot be used: {release.objection}", ""
     code = release.code[:12]
     running = release.running[:12]
     in_force = status.approved_code[:12]

@@ -14,7 +14,7 @@ from bft.ops.status.advice import Advice
 from bft.ops.status.finding import Finding, Kind, listed, named, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.participation import Participation, is_broken
-from bft.ops.status.releases import release_findings, release_of
+from bft.ops.status.releases import release_findings
 from bft.ops.status.service import migration_findings
 from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
@@ -185,16 +185,12 @@ def _old_images(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
 
 
 def _runtimes(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
-    """Report replicas that run a user's service with different Pythons or code, even before their states differ."""
-    pythons = {status.id: status.runtime.python for status in statuses if status.runtime}
-    unbound = [status for status in statuses if not release_of(status).is_bound]  # `release_findings` has the others
-    codes = {status.id: status.runtime.code for status in unbound if status.runtime}
-    for claims, how in ((pythons, "under different Python versions"), (codes, "with different code")):
-        holders = _holders(claims)
-        if len(holders) > 1:
-            shown = "; ".join(f"{quoted(claim)} at {listed(held)}" for claim, held in holders.items())
-            text = f"replicas run the service {how} ({shown}), so results may differ"
-            yield Finding(Kind.RUNTIMES_DIFFER, None, text, "install the same version on all replicas")
+    """Report replicas that run a user's service with different Pythons, even before their states differ."""
+    holders = _holders({status.id: status.runtime.python for status in statuses if status.runtime})
+    if len(holders) > 1:
+        shown = "; ".join(f"{quoted(claim)} at {listed(held)}" for claim, held in holders.items())
+        text = f"replicas run the service under different Python versions ({shown}), so results may differ"
+        yield Finding(Kind.RUNTIMES_DIFFER, None, text, "install the same version on all replicas")
 
 
 def _holders(claims: Mapping[int, str]) -> dict[str, list[int]]:

@@ -210,7 +210,7 @@ class _Checks:
     def _state(self, snapshot: Snapshot | None, versions: Versions) -> ReplicatedState:
         """Open a snapshot, or the empty state, under today's policy.  The snapshot itself never changes."""
         state = ReplicatedState(self._service)
-        state.in_force.known_versions = Versions(NEWEST, sys.maxsize)
+        state.release.known_versions = Versions(NEWEST, sys.maxsize)
         if snapshot is not None:
             state.checkpoints.keep_blocks_in(snapshot.blocks.store)
             state.checkpoints.open(0, snapshot.name)

@@ -32,7 +32,7 @@ class ReleaseStatements:
     ) -> None:
         self._core: Final = core
         self._executor: Final = executor
-        self._in_force: Final = executor.state.in_force
+        self._release: Final = executor.state.release
         self._outgoing: Final = outgoing
         self._process: Final = process
         self._submit: Final = submit
@@ -43,10 +43,9 @@ class ReleaseStatements:
     def say_if_due(self, now_ns: int) -> int | None:
         """Send this replica's statement if one is due, and return when to call again.  Times are monotonic."""
         core = self._core
-        in_force = self._in_force
         # A lagging replica would date its override too early, before batches that the others executed without it.
         is_current = core.readable and core.last_executed >= core.stable.seq
-        subject = in_force.statement_due(self._process.key) if in_force.running and is_current else None
+        subject = self._release.statement_due(self._process.key) if self._release.code and is_current else None
         if subject is None:
             self._said = None
             return None

@@ -133,7 +133,7 @@ class Rounds:
             self._is_lost = False
             self._executor.resume(paused.execution)
             self.journal.kept.resume(paused.segment)
-        self._state.in_force.load_release()
+        self._state.release.load()
         with self._state.checkpoints.replaying():
             self._core.recover(records, saved, is_lost=is_lost)
 

@@ -13,6 +13,7 @@ from bft.consensus.ports import Executor, Signer, TransferableState, WrittenBatc
 from bft.consensus.replica import Replica
 from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.running_release import RunningRelease
 from bft.execution.workspace import Workspace
 from bft.protocol.contract.store_hooks import PollResult
 from bft.protocol.messages import Authenticated, Batch, ClientKey, Evidence, Prepare, ReplicaId
@@ -160,12 +161,12 @@ class ByzantineState(ReplicatedState):
 
     def __init__(self, service: StateMachine, behaviour: Behaviour, lies: LieCounter) -> None:
         super().__init__(service)
-        self.reads = _ByzantineReads(self._workspace, behaviour, lies)
+        self.reads = _ByzantineReads(self._workspace, self.release, behaviour, lies)
 
 
 class _ByzantineReads(Reads):
-    def __init__(self, workspace: Workspace, behaviour: Behaviour, lies: LieCounter) -> None:
-        super().__init__(workspace)
+    def __init__(self, workspace: Workspace, release: RunningRelease, behaviour: Behaviour, lies: LieCounter) -> None:
+        super().__init__(workspace, release)
         self._behaviour = behaviour
         self._lies = lies
         self._is_ordered = False

@@ -216,7 +216,7 @@ class Host:
     @property
     def lacks_release(self) -> bool:
         """Whether the operator has not installed the release for the next batch, so that a replay ends early."""
-        return self.is_unapproved or (self.release is PREDECESSOR and self.state.in_force.running == SUCCESSOR.code)
+        return self.is_unapproved or (self.release is PREDECESSOR and self.state.release.code == SUCCESSOR.code)
 
     def _load_releases(self, installed: Release) -> None:
         """Give the state the releases that are installed or kept.  A new disk gets the first one from the operator."""
@@ -224,9 +224,9 @@ class Host:
         note = self.disk.release_note
         if PREDECESSOR.code in note.needed or not note.approved:
             services[PREDECESSOR.code] = PREDECESSOR.service
-        self.state.in_force.on_release_change = self._note_releases
+        self.state.release.on_change = self._note_releases
         releases = ProcessReleases(services, installed.code)
-        self.state.in_force.use_releases(OwnRelease(installed.code), releases, is_deferred=True)
+        self.state.release.use_releases(OwnRelease(installed.code), releases, is_deferred=True)
 
     def _boot(self) -> None:
         self.clock = self._new_clock()
@@ -307,7 +307,7 @@ class Host:
     def start(self) -> None:
         """Start the replica for the very first time."""
         if self.core is not None and not self.is_serving:
-            self.state.in_force.load_release()
+            self.state.release.load()
             self._serve(Start(nonce=self.incarnation + 1))
 
     def restart(self, *, is_first: bool = False, paused: PausedRounds | None = None) -> None:

@@ -82,7 +82,7 @@ class Wave:
 def make_notes_cluster(directory: Path) -> None:
     """Create a cluster whose client `portal` may act for users."""
     policy = Policy([("access-control",), ("role", ACT_FOR_USERS), ("grant", "portal", ACT_FOR_USERS)])
-    service = "tests.campaigns.attacks.notes:Notes"
+    service = "lent:Notes"
     make_cluster(directory, service=service, policy=policy, **PATIENT)
     add_client(directory, "portal")
 

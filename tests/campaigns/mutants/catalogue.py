@@ -55,6 +55,7 @@ _RATION = "bft/consensus/ration.py"
 _TERMS = "bft/consensus/liveness/terms.py"
 _POLICY = "bft/execution/governance/policy.py"
 _IN_FORCE = "bft/execution/in_force.py"
+_RUNNING_RELEASE = "bft/execution/running_release.py"
 _OPERATIONS = "bft/execution/operations.py"
 _READS = "bft/execution/reads.py"
 _REQUEST_BUDGET = "bft/execution/request_budget.py"
@@ -1300,7 +1301,7 @@ MUTANTS = (
     Mutant(
         "access control: a proof shows its neighbours to everybody",
         _READS,
-        "if not (self._in_force.may_execute and self.may_read_all_state(client_name)):",
+        "if not (self._release.may_execute and self.may_read_all_state(client_name)):",
         'if (grants := self._in_force.policy.of(client_name)) and not grants.may("read", key[1:], key[1:] + b"\\0"):',
     ),
     Mutant(
@@ -1806,9 +1807,9 @@ MUTANTS = (
     ),
     Mutant(
         "code: a replica votes for an upgrade to other code",
-        _IN_FORCE,
-        " and code == self.own.code and not",
-        " and not",
+        _RUNNING_RELEASE,
+        ".includes(versions) and not code",
+        ".includes(versions)",
     ),
     Mutant("code: a patch lowers the version", _ADMIN_COMMANDS, "is_patch = wanted.versions == now and", "is_patch ="),
     Mutant(
@@ -1819,8 +1820,8 @@ MUTANTS = (
     ),
     Mutant(
         "a replica goes on by rules that it does not know",
-        _IN_FORCE,
-        "if versions.service > self.known_versions.service and not self.is_bound:",
+        _RUNNING_RELEASE,
+        "if versions.service > self.known_versions.service:",
         "if False:",
     ),
     Mutant("a certificate may have any shape", _CERTIFICATES, "if self.body != expected:", "if False:"),
@@ -1896,7 +1897,7 @@ MUTANTS = (
     Mutant(
         "a replica votes for rules that it does not know",
         _EXECUTOR,
-        "if not self.state.in_force.knows(upgrade):",
+        "if not self.state.release.knows(upgrade):",
         "if False:",
     ),
     Mutant(
@@ -3075,9 +3076,9 @@ MUTANTS = (
     ),
     Mutant(
         "release: code that is not approved executes",
-        "bft/execution/in_force.py",
-        "self._loaded == wanted and not (self.obstacle or self.versions.is_retired)",
-        "not self.versions.is_retired",
+        _RUNNING_RELEASE,
+        "return Readiness.NEEDS_OPERATOR, str(error)",
+        "return Readiness.READY, str(error)",
     ),
     Mutant(
         "release: the old code is dropped before the switch is saved",
@@ -3087,7 +3088,7 @@ MUTANTS = (
     ),
     Mutant(
         "release: a replica is ready with other declarations",
-        "bft/execution/in_force.py",
+        _RUNNING_RELEASE,
         " and not self.obstacle_to(successor)",
         "",
     ),

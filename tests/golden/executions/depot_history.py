@@ -220,9 +220,9 @@ def _release(script: Transcript) -> None:
     _use_parcels(script, "the first release")
     service = second.Depot()
     script.meter(service)
-    script.state.in_force.use_service(service)
-    in_force = script.state.in_force
-    in_force.known_versions = in_force.known_versions._replace(service=service.version)
+    script.state.use_service(service)
+    release = script.state.release
+    release.known_versions = release.known_versions._replace(service=service.version)
     for files in (_FIRST_FILES, _SECOND_FILES):
         script.step("a release is published", script.decide("admin", "publish", encode_files(files)))
     _approve(script, _SECOND_FILES, 2)
@@ -236,7 +236,7 @@ def _release(script: Transcript) -> None:
 
 def _approve(script: Transcript, files: dict[bytes, bytes], version: int) -> None:
     in_force = script.state.in_force
-    declared = sha256(in_force.encoded_declarations(version)).digest()
+    declared = sha256(script.state.release.encoded_declarations(version)).digest()
     command = ReleaseCommand(Versions(in_force.versions.bft, version), digest_of(files), declared, b"for approvers")
     script.step(f"version {version} is approved", *script.agreed(CommandKind.RELEASE, command.encode()))
 

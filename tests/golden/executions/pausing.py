@@ -9,7 +9,7 @@ from bft.execution.replicated_state import ReplicatedState
 def resumed(old: BatchExecutor) -> BatchExecutor:
     paused = pickle.loads(pickle.dumps(old.pause()))  # noqa: S301
     state = ReplicatedState(old.state.calls.service)
-    state.in_force.known_versions = old.state.in_force.known_versions
+    state.release.known_versions = old.state.release.known_versions
     state.checkpoints.keep_blocks_in(old.state._store.blocks.store)
     written = old.state._store.application.written
     if written is not None:

@@ -35,7 +35,7 @@ class DirectCopy:
         assert held is not None
         snapshot = Snapshot.from_export(Blocks(), held.export())
         head = Head.of(snapshot, cluster="test", service="test:Test")
-        tables = typed_tables(snapshot, json.loads(state.in_force.encoded_declarations(head.version)))
+        tables = typed_tables(snapshot, json.loads(state.release.encoded_declarations(head.version)))
         with closing(self.reports.open()) as database:
             writer = CopyWriter(database, report=self.reported.append)
             writer.write(head, tables, snapshot, self._copied)

@@ -7,7 +7,6 @@ import pytest
 from bft.common.releases.kept import keep
 from bft.common.releases.release import Release
 from bft.errors import ExitCode
-from bft.execution.own_release import Inherited
 from bft.replica.storage.release_note import ReleaseNote
 from tests.e2e.shop import SERVICE, ShopCode, make_shop
 from tests.helpers.releases import code_digest
@@ -42,7 +41,7 @@ def replica(code, tmp_path) -> Path:
     directory = make_shop(tmp_path / "shop").replica(2)
     (directory / "data").mkdir(exist_ok=True)
     keep(directory / "data", OLD)
-    ReleaseNote(approved=(OLD.digest, code_digest(SERVICE)), inherited=Inherited()).write(directory / "data")
+    ReleaseNote(approved=(OLD.digest, code_digest(SERVICE))).write(directory / "data")
     return directory
 
 

@@ -270,7 +270,7 @@ def test_only_an_approved_release_replaces_the_one_on_a_host(tmp_path: Path, mon
 
     def chosen(*digests: str, unapproved: bool = False) -> tuple[str, bool]:
         approved = Approved(digests[0], digests[1:], is_published=True) if digests else None
-        service = software.choose_service(cluster, approved, is_unbound=False, unapproved=unapproved, report=ignore)
+        service = software.choose_service(cluster, approved, unapproved=unapproved, report=ignore)
         assert service is not None
         return service.release.digest, service.replaces
 

@@ -81,12 +81,11 @@ def test_replicas_in_different_views_are_reported():
     assert any("views differ" in finding for finding in lines(verdict))
 
 
-@pytest.mark.parametrize("part", ["python", "code"])
-def test_mismatched_python_or_code_is_reported_before_states_diverge(part):
+def test_mismatched_pythons_are_reported_before_states_diverge():
     old = {"python": "old", "code": "old"}
     assert lines(judge([up(i, runtime=old) for i in range(4)], PARAMETERS)) == ()
-    (finding,) = lines(judge([up(i, runtime=old | {part: "new"} if i > 1 else old) for i in range(4)], PARAMETERS))
-    assert part in finding.lower()
+    (finding,) = lines(judge([up(i, runtime=old | {"python": "new"} if i > 1 else old) for i in range(4)], PARAMETERS))
+    assert "Python" in finding
     assert '"old" at 0, 1; "new" at 2, 3' in finding
 
 

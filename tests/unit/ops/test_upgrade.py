@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from bft.errors import Outdated
-from bft.execution.governance.versions import UpgradeCommand, Versions
-from bft.ops.governance.upgrade import next_upgrade, next_versions
+from bft.execution.governance.versions import Versions
+from bft.ops.governance.upgrade import next_versions
 from bft.ops.status.advice import LOCAL
 from bft.ops.status.observation import Observation
 from bft.ops.status.versions import NotYet, older_bft_advice, require_supported_version
@@ -65,36 +65,6 @@ def test_an_upgrade_does_not_wait_for_a_faulty_or_excluded_replica() -> None:
     assert next_versions(observed(*statuses), FOUR, without=(3,)) == Versions(4, 2)
     with pytest.raises(NotYet):  # fewer than a quorum would keep executing
         next_versions(observed(new(), new(), None, OLD), FOUR, without=(3,))
-
-
-def running(code: str, *, known: str = "3.1", approved: str = "a") -> dict[str, Any]:
-    return {**new(known=known), "runtime": {"python": "", "code": code * 40}, "approved_code": approved * 40}
-
-
-@pytest.mark.parametrize(
-    ("status", "wanted"),
-    [
-        (running("b", known="3.2"), UpgradeCommand(Versions(3, 2), "b" * 40)),
-        (running("b"), UpgradeCommand(Versions(3, 1), "b" * 40)),
-        (running("a"), None),
-        (OLD, None),
-    ],
-    ids=["a new version", "a patch", "approved", "the built-in service"],
-)
-def test_an_upgrade_names_the_code_that_the_replicas_run(status: Any, wanted: UpgradeCommand | None) -> None:
-    assert next_upgrade(observed(*[status] * 4), FOUR) == wanted
-
-
-def test_a_replica_with_different_code_blocks_an_upgrade_unless_excluded() -> None:
-    observations = observed(running("c"), *[running("b")] * 3)
-    with pytest.raises(NotYet, match="different code"):
-        next_upgrade(observations, FOUR)
-    assert next_upgrade(observations, FOUR, without=[0]) == UpgradeCommand(Versions(3, 1), "b" * 40)
-
-
-def test_code_is_proposed_only_if_a_quorum_runs_it() -> None:
-    with pytest.raises(NotYet, match="different code"):
-        next_upgrade(observed(*map(running, "bbcc")), FOUR, without=[2, 3])
 
 
 def test_a_premature_upgrade_reports_the_replicas_still_running_the_older_bft() -> None:

@@ -81,7 +81,7 @@ class Till(Journaled):
 
     def run(self, release: Release) -> None:
         keep(self.directory, release)
-        self.state.in_force.use_service(_instance(release))
+        self.state.use_service(_instance(release))
 
     def approve_release(self, release: Release, versions: Versions | None = None) -> None:
         keep(self.directory, release)

@@ -87,11 +87,3 @@ def test_a_damaged_copy_is_rewritten_from_memory(releases: LocalReleases, tmp_pa
     (tmp_path / "new.zip").unlink()
     releases.keep(NEW.digest)
     assert kept_at(tmp_path, NEW.digest).read_bytes() == NEW.as_zip()
-
-
-def test_the_built_in_service_starts_without_reading_the_sources_of_bft(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.delattr("bft.common.releases.release._source_digest")
-    cluster = SimpleNamespace(service="bft.kv:KeyValue", service_options={})
-    config: Any = SimpleNamespace(cluster=cluster, data=tmp_path, durability=Durability.FSYNC)
-    with closing(LocalReleases(config)) as local:
-        assert type(local.first_service()).__name__ == "KeyValue"

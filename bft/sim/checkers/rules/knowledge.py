@@ -120,7 +120,7 @@ class Knowledge:
     @property
     def may_execute(self) -> bool:
         """Whether the installed release may execute.  `ReleaseRules` checks the replica's own verdict on that."""
-        return self.host.state.in_force.may_execute
+        return self.host.state.release.may_execute
 
     @property
     def must_execute(self) -> bool:

@@ -20,16 +20,16 @@ class ReleaseRules(Rules):
     def __init__(self, known: Knowledge, facts: ClusterFacts) -> None:
         super().__init__(known, facts)
         self._in_force = known.host.state.in_force
-        self._code = self._in_force.own.code
+        self._release = known.host.state.release
+        self._code = self._release.own.code
 
     @when(Moment.ROUND)
     def check_release_may_execute(self) -> None:
         """A replica executes only with the release that is in force in its state."""
-        in_force = self._in_force
-        if not (self._code and in_force.may_execute and in_force.is_bound):
+        if not (self._code and self._release.may_execute):
             return
         loaded = _CODES.get(type(self.known.host.state.calls.service), self._code)
-        if loaded != in_force.approved_code:
+        if loaded != self._in_force.approved_code:
             self.fail(f"would execute batch {self.known.executed + 1} with a release that is not in force")
 
     @when(Moment.ENCODED, Request)

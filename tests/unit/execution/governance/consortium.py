@@ -305,7 +305,7 @@ class GovernedCluster:
 
     def _loaded(self, seq: int, blocks: list[bytes]) -> BatchExecutor:
         state = ReplicatedState(self._service())
-        state.in_force.known_versions = self.state.in_force.known_versions
+        state.release.known_versions = self.state.release.known_versions
         state.checkpoints.restore(seq, blocks)
         executor = self._executor(state)
         executor.adopt(seq)

@@ -22,7 +22,7 @@ def cluster() -> GovernedCluster:
 
 def test_the_audit_trail_lists_only_effective_changes_with_proposer_and_approvers():
     cluster = GovernedCluster()
-    cluster.state.in_force.known_versions = Versions(NEWEST, 2)
+    cluster.state.release.known_versions = Versions(NEWEST, 2)
     cluster.change_policy(("role", "orders"), ("permit", "orders", "readwrite", b"order/", b"order0"))
     cluster.agree(CommandKind.UPGRADE, b"%d.2" % NEWEST)
     cluster.agree(CommandKind.UPGRADE, b"%d.2" % NEWEST)  # refused

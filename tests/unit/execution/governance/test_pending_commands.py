@@ -456,16 +456,16 @@ def verdict(cluster: GovernedCluster, name: str, *words: str | bytes | int) -> U
     ],
 )
 def test_an_upgrade_proposal_requires_an_administrator_and_a_known_version(cluster, name, versions, expected):
-    cluster.state.in_force.known_versions = Versions(NEWEST, 2)
+    cluster.state.release.known_versions = Versions(NEWEST, 2)
     assert verdict(cluster, name, *cluster.proposing(cluster.draft("north", UPGRADE, versions))) is expected
 
 
 def test_a_downgraded_replica_refuses_approvals_of_an_unknown_version(cluster):
     """After the replicas were rolled back to the old code, such an approval used to stop all of them."""
-    cluster.state.in_force.known_versions = Versions(NEWEST, 2)
+    cluster.state.release.known_versions = Versions(NEWEST, 2)
     words = "approve", cluster.propose("north", UPGRADE, b"%d.2" % NEWEST).digest, b""
     assert verdict(cluster, "south/admin", *words) is Upgrade.PERMITTED
-    cluster.state.in_force.known_versions = Versions(NEWEST, 1)
+    cluster.state.release.known_versions = Versions(NEWEST, 1)
     assert verdict(cluster, "south/admin", *words) is Upgrade.UNKNOWN_VERSION
 
 

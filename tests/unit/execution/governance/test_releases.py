@@ -10,7 +10,7 @@ from bft.common.releases.release import Release
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.execution.governance.releases import Override, Place, ReleaseCommand, Runs, decode_files, encode_files
 from bft.execution.governance.versions import UpgradeCommand, Versions
-from bft.execution.own_release import Inherited, OwnRelease
+from bft.execution.own_release import Inherited, OwnOverride, OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.ops.descriptions.commands import describe_audit_line
 from bft.ops.releases import command_for
@@ -53,9 +53,9 @@ def running(
     """One replica of a cluster that was founded with OLD, on which `release` is installed."""
     cluster = GovernedCluster(service=SERVICES[release.digest])
     cluster.state.set_initial_versions(versions, OLD.digest)
-    cluster.state.in_force.replica_keys = tuple(cluster.config.replica_keys)
+    cluster.state.release.replica_keys = tuple(cluster.config.replica_keys)
     store = SimulatedReleases({each.digest: SERVICES[each.digest] for each in (release, *kept)}, release.digest)
-    cluster.state.in_force.use_releases(OwnRelease(release.digest, **own), store)
+    cluster.state.release.use_releases(OwnRelease(release.digest, **own), store)
     return cluster
 
 
@@ -64,7 +64,7 @@ def executing(cluster: GovernedCluster) -> type | None:
 
 
 def statement_of(cluster: GovernedCluster) -> bytes | None:
-    return cluster.state.in_force.statement_due(key_of("r0").public.raw)
+    return cluster.state.release.statement_due(key_of("r0").public.raw)
 
 
 def publish(cluster: GovernedCluster, release: Release, name: str = "north/admin") -> Ok | NotOk:
@@ -177,7 +177,7 @@ def test_an_adopted_state_selects_its_release():
 
 
 def test_an_override_runs_only_while_the_release_that_it_names_is_in_force():
-    cluster = running(OTHER, kept=(OLD, NEW), overrides={NEW.digest: OTHER.digest})
+    cluster = running(OTHER, kept=(OLD, NEW), overrides={NEW.digest: OwnOverride(OTHER.digest)})
     approve(cluster, NEW)
     assert (executing(cluster), statement_of(cluster)) == (OldShop, None)
     say(cluster, RUNS_NEW, "r1", "r2", "r3")
@@ -191,7 +191,7 @@ def test_a_replica_waits_for_its_operator_once_more_than_f_others_override():
     assert executing(cluster) is OldShop
     say(cluster, Override(OTHER.digest, 0), "r2")
     assert executing(cluster) is None
-    assert OTHER.digest in cluster.state.in_force.obstacle
+    assert OTHER.digest in cluster.state.release.obstacle
 
 
 def test_in_version_4_overrides_that_are_ordered_again_after_a_switch_are_taken_back():
@@ -203,7 +203,7 @@ def test_in_version_4_overrides_that_are_ordered_again_after_a_switch_are_taken_
 
 
 def test_a_cancelled_override_is_declared():
-    cluster = running(OLD, overrides={OLD.digest: OLD.digest})
+    cluster = running(OLD, overrides={OLD.digest: OwnOverride(OLD.digest)})
     say(cluster, Override(OTHER.digest, 0), "r0", "r1")
     assert statement_of(cluster) == Override(OLD.digest, 0, Place(OLD.digest, after=1)).encode()
 
@@ -241,7 +241,7 @@ def test_foreign_duplicate_stale_or_mismatched_ready_statements_do_not_count():
 def test_a_replica_does_not_report_ready_if_the_proposed_declarations_differ():
     cluster = running(NEW)
     approve(cluster, NEW, command_for(NEW, Service, NEXT))
-    assert cluster.state.in_force.statement_due(key_of("r0").public.raw) is None
+    assert cluster.state.release.statement_due(key_of("r0").public.raw) is None
 
 
 def test_releases_are_published_per_member_before_they_can_be_proposed():
@@ -355,7 +355,7 @@ def test_readiness_for_a_withdrawn_approval_does_not_count_for_the_next_one():
 
 
 def overridden(versions: Versions = NOW) -> GovernedCluster:
-    return running(OTHER, versions, overrides={OLD.digest: OTHER.digest}, override_switches={OLD.digest: 0})
+    return running(OTHER, versions, overrides={OLD.digest: OwnOverride(OTHER.digest, start=0)})
 
 
 def test_an_override_and_its_statements_survive_the_upgrade_to_version_5():
@@ -381,7 +381,7 @@ def test_an_override_ends_with_an_adopted_state_in_which_its_release_has_returne
 
 
 def test_code_that_overrides_two_releases_in_a_row_is_declared_again_from_the_switch():
-    cluster = running(OTHER, overrides=dict.fromkeys([OLD.digest, NEW.digest], OTHER.digest))
+    cluster = running(OTHER, overrides=dict.fromkeys([OLD.digest, NEW.digest], OwnOverride(OTHER.digest)))
     switch(cluster, NEW)
     seq = cluster.executor.last_executed
     assert statement_of(cluster) == Override(OTHER.digest, seq, Place(NEW.digest, seq)).encode()
@@ -390,7 +390,7 @@ def test_code_that_overrides_two_releases_in_a_row_is_declared_again_from_the_sw
 @pytest.mark.parametrize("is_recorded", [False, True])
 @pytest.mark.parametrize("decided", [OLD, OTHER], ids=["cancelled", "another override"])
 def test_a_restarted_replica_voids_a_statement_that_its_earlier_process_never_got_ordered(decided, is_recorded):
-    cluster = running(decided, overrides={OLD.digest: decided.digest})
+    cluster = running(decided, overrides={OLD.digest: OwnOverride(decided.digest)})
     if is_recorded:
         say(cluster, Override(decided.digest, 0), "r0")
     withheld = placed(cluster, "r0", Override(NEW.digest, 0))

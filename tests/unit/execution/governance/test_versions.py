@@ -8,8 +8,8 @@ from bft.consensus.effects import Executed, Send
 from bft.consensus.events import ClientRequest
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand
 from bft.execution.governance.versions import UnknownVersion, UpgradeCommand, Versions
-from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.running_release import RunningRelease
 from bft.kv import operations
 from bft.protocol.contract.results import NotOk, Ok, decode_result, encode_refusal
 from bft.protocol.messages import (
@@ -40,7 +40,7 @@ RETIRED = Versions(OLDEST - 1, 1)
 NEXT = Versions(OLDEST + 1, 2)  # `Teller` has a version 2
 KNOWN = Versions(NEWEST, 2)
 BEYOND = Versions(NEWEST + 1, 2)
-CODE, OTHER_CODE = "a" * 40, "b" * 40
+CODE = "a" * 40
 
 
 class Teller(StateMachine):
@@ -99,7 +99,7 @@ def test_an_upgrade_takes_effect_in_the_next_batch(old: Stage) -> None:
 
 @pytest.mark.parametrize("second", [NEXT, NEXT._replace(service=1)], ids=str)
 def test_a_second_upgrade_cannot_undo_the_first(old: Stage, second: Versions) -> None:
-    state_of(old).in_force.known_versions = Versions(9, 9)
+    state_of(old).release.known_versions = Versions(9, 9)
     assert codes(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, second)))) == ["", "wrong_version"]
     assert codes(outcomes(old.order(3, upgrade(3, second)))) == ["wrong_version"]
     assert old.executor.state.in_force.versions == NEXT
@@ -123,7 +123,7 @@ def test_a_second_upgrade_cannot_undo_the_first(old: Stage, second: Versions) ->
 )
 def test_an_upgrade_cannot_lower_or_skip_a_version(wanted: Versions | bytes) -> None:
     stage = stage_at(NEXT)
-    state_of(stage).in_force.known_versions = Versions(9, 9)
+    state_of(stage).release.known_versions = Versions(9, 9)
     assert codes(outcomes(stage.order(2, upgrade(1, wanted)))) in (["wrong_version"], ["bad_version"])
     assert stage.executor.state.in_force.versions == NEXT
 
@@ -154,7 +154,7 @@ def test_a_replica_does_not_vote_for_an_unknown_version(beyond: Versions) -> Non
 def test_an_upgrade_causes_no_view_change_if_replicas_run_the_same_code(versions: Versions) -> None:
     """A backup waits only for requests that the primary accepts and that the backup itself votes for."""
     backup = stage_at(FIRST)
-    state_of(backup).in_force.known_versions = NEXT
+    state_of(backup).release.known_versions = NEXT
     if not rejections(backup.step(ClientRequest(upgrade(1, versions), TENANT))):
         assert sent(backup.order(2, upgrade(1, versions)), Prepare)
     backup.wait(4 * backup.parameters.request_timeout_ns)
@@ -209,7 +209,7 @@ def test_execution_pauses_while_the_adopted_state_has_a_retired_version() -> Non
         source.in_force.versions = versions
         source.checkpoints.take(seq)
         state.checkpoints.restore(seq, blocks_at(source, seq))
-        may_execute.append(state.in_force.may_execute)
+        may_execute.append(state.release.may_execute)
     assert may_execute == [False, True]
 
 
@@ -235,7 +235,7 @@ def test_an_upgrade_request_from_a_non_administrator_is_rejected_before_ordering
 ) -> None:
     """Otherwise any client could force repeated view changes during a rolling upgrade."""
     stage = stage_at(versions)
-    state_of(stage).in_force.known_versions = Versions(NEWEST, 3)
+    state_of(stage).release.known_versions = Versions(NEWEST, 3)
     stranger = upgrade(1, following, session=SESSION + 1)
     assert rejections(stage.step(ClientRequest(stranger, TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert rejections(stage.step(ClientRequest(upgrade(1, following), TENANT))) == []
@@ -246,32 +246,36 @@ def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Req
 
 
 @pytest.mark.parametrize("versions", [Versions(OLDEST, 2), NEXT], ids=["of the service alone", "of bft too"])
-@pytest.mark.parametrize("named", [OTHER_CODE, ""])
-def test_a_replica_does_not_vote_for_an_upgrade_to_different_code(old: Stage, named: str, versions: Versions) -> None:
-    state_of(old).in_force.own = OwnRelease(CODE)
-    assert rejections(old.step(ClientRequest(with_code(1, versions, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
-    assert sent(old.order(2, with_code(1, versions, named)), Prepare) == []
+def test_a_replica_does_not_vote_for_an_upgrade_that_names_code(old: Stage, versions: Versions) -> None:
+    assert rejections(old.step(ClientRequest(with_code(1, versions, CODE), TENANT))) == [Rejection.UPGRADE_REFUSED]
+    assert sent(old.order(2, with_code(1, versions, CODE)), Prepare) == []
 
 
+@pytest.fixture
+def voting_for_code(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Stored batches contain upgrades that name code, although no replica votes for a new one."""
+    monkeypatch.setattr(RunningRelease, "knows", lambda *_: True)
+
+
+@pytest.mark.usefixtures("voting_for_code")
 def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
-    state_of(old).in_force.own = OwnRelease(CODE)
-    assert sent(old.order(2, with_code(1, NEXT, CODE)), Prepare)
+    old.order(2, with_code(1, NEXT, CODE))
     state_of(old).checkpoints.take(8)
     other = ReplicatedState(Teller())
     other.checkpoints.restore(8, blocks_at(state_of(old), 8))
     assert other.in_force.approved_code == CODE
 
 
+@pytest.mark.usefixtures("voting_for_code")
 def test_a_patch_for_the_current_version_can_be_approved_only_once(old: Stage) -> None:
-    state_of(old).in_force.own = OwnRelease(CODE)
     found = [codes(outcomes(old.order(seq, with_code(seq, FIRST, CODE)))) for seq in (2, 3)]
     assert found == [[""], ["bad_upgrade"]]  # the cluster now binds its release
     assert (state_of(old).in_force.versions, state_of(old).in_force.approved_code) == (FIRST, CODE)
 
 
+@pytest.mark.usefixtures("voting_for_code")
 def test_a_patch_cannot_lower_the_version() -> None:
     stage = stage_at(NEXT)
-    state_of(stage).in_force.own = OwnRelease(CODE)
     assert codes(outcomes(stage.order(2, with_code(1, FIRST, CODE)))) == ["wrong_version"]
 
 

@@ -1,8 +1,8 @@
 """Tuning the C allocator so that large blocks are reused and free pages are periodically returned to the system.
 
-By default, glibc keeps free memory that lies below a block that is still in use.  After a flood of large requests, a
-replica was left holding a gigabyte permanently.  The other extreme is to get each large block from the system, but the
-system clears it page by page, which took two thirds of the time for a 900 kB request.  We therefore allocate large
+By default, glibc keeps free memory that lies below a block that is still in use.  A flood of large requests would
+leave a replica holding a gigabyte for good.  The other extreme is to get each large block from the system, but the
+system clears it page by page, which takes two thirds of the time for a 900 kB request.  We therefore allocate large
 blocks from the heap, and return the heap's free pages after startup and after a WAL truncation, both of which free a
 lot of memory.
 """

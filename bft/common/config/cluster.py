@@ -139,10 +139,7 @@ class ClusterConfig:
 
     @property
     def service_with_release(self) -> str:
-        """The service and its release, as written in cluster.toml.
-
-        They share one key because 0.1 clients reject a file that contains an unknown key.
-        """
+        """The service and its release, as written in cluster.toml, where they share one key."""
         return f"{self.service}@{self.release}" if self.release else self.service
 
     @property

@@ -86,7 +86,7 @@ class TwoHistories(VerificationFailed):
     def encode(self, proofs: tuple[bytes, ...] = ()) -> bytes:
         """Return the contents of the proof file.
 
-        An archive publishes this file, so it omits the epoch-change proofs that release 0.1 included.
+        An archive publishes this file, so it passes no epoch-change proofs.  Only a file that 0.1 wrote has them.
         """
         return _KIND.wrap(pack((proofs, *[each.encode() for each in self.roots])))
 

@@ -99,7 +99,7 @@ class KeySpace:
             raise RefusalKind.TOO_MUCH_WORK.error()
 
     def surcharge(self, work: int) -> None:
-        """Charge work whose price may be 0 in an earlier version.  See `ReadStore.surcharge`."""
+        """Charge one of bft's own prices, which may be 0.  See `ReadStore.surcharge`."""
         total = self.work + work
         if total <= self.work_max:
             self.work = total

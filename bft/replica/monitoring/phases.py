@@ -1,7 +1,7 @@
 """Measuring how long batches take from one phase to the next.
 
-Only one batch is timed at a time, and at most twenty per second.  Timing every batch added 1% to the cost of a single
-operation.
+Only one batch is timed at a time, and at most twenty per second.  Timing every batch would add 1% to the cost of a
+single operation.
 """
 
 import time

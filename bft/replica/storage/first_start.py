@@ -99,8 +99,7 @@ class Volume:
     def begin(self) -> None:
         """Reset a blank volume so that the replica starts as if for the first time.  The data must be closed.
 
-        At this point the WAL only records an assumed loss and contains no signed statements.  It is removed now rather
-        than at the next start, because release 0.1 could run in between, ignore BEGUN, and sign something.
+        At this point the WAL only records an assumed loss and contains no signed statements, so it is safe to remove.
         """
         if not self.blank_id:
             return

@@ -11,7 +11,8 @@ from typing import Any
 import msgspec
 
 from bft.execution.governance.versions import Versions
-from bft.protocol.parameters import Parameters
+from bft.protocol.messages import ReplicaId
+from bft.protocol.parameters import Beginning, Parameters
 from bft.protocol.rules.limits import STORE_BYTES_MAX
 from bft.protocol.rules.versions import NEWEST, OLDEST
 from bft.sim.attacks import RequestStream, Sabotage, draw_sabotage, draw_tenants
@@ -19,6 +20,9 @@ from bft.sim.byzantine import draw
 from bft.sim.byzantine_clients import SWARM as CLIENT_SWARM
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.twins import Round, draw_rounds
+
+_REPLICAS_MIN = 4  # after a change of members
+_REPLICAS_MAX = 10
 
 
 class Family(StrEnum):
@@ -511,6 +515,42 @@ def draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], .
         "tenant_reply_bytes_max": chance.choice((3500, 11_000, 1 << 20)),
     }
     return tuple(drawn.items())
+
+
+def draw_previous(n: int, faulty: set[ReplicaId], chance: random.Random) -> tuple[ReplicaId | None, ...]:
+    """Draw a change that adds, replaces or removes one replica.  The last replica takes over a number that is freed.
+
+    Returns `Beginning.previous`.  The next epoch is always large enough to tolerate the `faulty` replicas that remain.
+    """
+    leaves = chance.randrange(n)
+    sizes = [n, n]
+    if n < _REPLICAS_MAX:
+        sizes.append(n + 1)
+    if n > _REPLICAS_MIN and len(faulty - {leaves}) <= (n - 2) // 3:
+        sizes.append(n - 1)
+    size = chance.choice(sizes)
+    if size > n:
+        return (*range(n), None)
+    successor = None if size == n else n - 1
+    return tuple([successor if replica == leaves else replica for replica in range(size)])
+
+
+def following(options: SimOptions, begins: Beginning, chance: random.Random) -> SimOptions:
+    """Return the options of the next epoch.  Faulty replicas stay faulty, and their replacements may be faulty too."""
+    numbers = {old: new for new, old in enumerate(begins.previous) if old is not None}
+    if len(begins.previous) == options.n and None in begins.previous and chance.random() < 0.5:
+        newcomer = begins.previous.index(None)
+        numbers[newcomer] = newcomer
+    return replace(
+        options,
+        n=len(begins.previous),
+        changes=options.changes - 1,
+        byzantine=tuple(sorted((numbers[old], text) for old, text in options.byzantine if old in numbers)),
+        liars=tuple(sorted(numbers[old] for old in options.liars if old in numbers)),
+        crash_stop=(),
+        latecomers=(),
+        limits=(*[limit for limit in options.limits if limit[0] != "begins"], ("begins", begins)),
+    )
 
 
 def _draw_new_settings(run: str) -> int:

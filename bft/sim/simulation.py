@@ -53,8 +53,7 @@ from bft.sim.machine.observed_state import UPGRADE_PATH, UPGRADED
 from bft.sim.machine.recording import Milestone, Recording
 from bft.sim.members import HOSTILE, Members
 from bft.sim.operator import Operator
-from bft.sim.options import SimOptions
-from bft.sim.reconfiguration import draw_previous, following
+from bft.sim.options import SimOptions, draw_previous, following
 from bft.sim.rollout import Rollout
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.keyed import KeyedRegistry

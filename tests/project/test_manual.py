@@ -30,7 +30,7 @@ PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
 CELL_WORDS_MAX = 60
 SETTINGS = {*replica._KEYS, *cluster._KEYS, *settings._NAMES, *KeyValue.limit_bounds}
 #: Options of etcd, systemctl and the tests' own programs.
-OTHER_OPTIONS = {"--max-request-bytes", "--max-txn-ops", "--snapshot-count", "--no-block", "--short", "--again"}
+OTHER_OPTIONS = {"--max-request-bytes", "--max-txn-ops", "--snapshot-count", "--no-block", "--short"}
 OTHER_OPTIONS |= {"--preload", "--worker-class"}  # of gunicorn
 #: Names that look like metrics, but belong to packages or to SQL.
 NOT_METRICS = {"bft_bench", "bft_crypto", "bft_copy", "bft_id", "bft_journal", "bft_set_aside", "bft_tables"}

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from bft.sim.behaviours import backup, batches, clients, collusion, network, primary, transfer, view_change
+from bft.sim.behaviours import backup, clients, collusion, network, primary, transfer, view_change
 from bft.sim.behaviours.base import MS, SECOND, Behaviour
 from bft.sim.behaviours.combinators import Together
 from bft.sim.behaviours.strategy import SETTINGS_IN_WORDS, Strategy
@@ -176,56 +176,56 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     ),
     CatalogueEntry(
         name="unsigned_requests",
-        make=batches.unsigned_requests,
+        make=primary.unsigned_requests,
         role=MeasuredRole.PRIMARY,
         does="proposes requests that no client signed",
         view_max=1,
     ),
     CatalogueEntry(
         name="malformed_requests",
-        make=batches.malformed_requests,
+        make=primary.malformed_requests,
         role=MeasuredRole.PRIMARY,
         does="proposes bytes that are not valid requests",
         view_max=1,
     ),
     CatalogueEntry(
         name="oversized_batch",
-        make=batches.oversized_batch,
+        make=primary.oversized_batch,
         role=MeasuredRole.PRIMARY,
         does="proposes one more request than a batch may contain",
         view_max=1,
     ),
     CatalogueEntry(
         name="empty_batch",
-        make=batches.empty_batch,
+        make=primary.empty_batch,
         role=MeasuredRole.PRIMARY,
         does="proposes empty batches",
         view_max=1,
     ),
     CatalogueEntry(
         name="replayed_requests",
-        make=lambda count=4: batches.ReplayedRequests(count),
+        make=lambda count=4: primary.ReplayedRequests(count),
         role=MeasuredRole.PRIMARY,
         does="starts each batch with requests that were already executed",
         view_max=0,
     ),
     CatalogueEntry(
         name="duplicate_requests",
-        make=batches.duplicate_requests,
+        make=primary.duplicate_requests,
         role=MeasuredRole.PRIMARY,
         does="includes every request twice in each batch",
         view_max=0,
     ),
     CatalogueEntry(
         name="clock_ahead",
-        make=lambda s=3600: batches.WrongClock(s * SECOND),
+        make=lambda s=3600: primary.WrongClock(s * SECOND),
         role=MeasuredRole.PRIMARY,
         does="proposes with a timestamp `s` seconds in the future",
         view_max=1,
     ),
     CatalogueEntry(
         name="clock_behind",
-        make=lambda s=3600: batches.WrongClock(-s * SECOND),
+        make=lambda s=3600: primary.WrongClock(-s * SECOND),
         role=MeasuredRole.PRIMARY,
         does="proposes with a timestamp `s` seconds in the past",
         view_max=1,

@@ -29,7 +29,6 @@ class Loss:
 
     seq: Seq
     view: View
-    is_aware: bool  # the replica knows of the loss, because the disk has neither WAL nor marker
 
 
 class AmnesiaTracker:
@@ -54,7 +53,7 @@ class AmnesiaTracker:
         self._saved[host.id] = host.disk.saved_seq
         said = self._said
         said.lose(host.id, kept)
-        self._losses[host.id] = Loss(said.highest_seq[host.id], said.highest_view[host.id], is_aware)
+        self._losses[host.id] = Loss(said.highest_seq[host.id], said.highest_view[host.id])
         self._unaware.pop(host.id, None)
         if not is_aware:
             self._unaware[host.id] = host.incarnation

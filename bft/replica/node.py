@@ -1,11 +1,11 @@
 """The node, which runs the rounds of one replica for one epoch on real sockets, files and clocks."""
 
 import asyncio
+import dataclasses
 import secrets
 import socket
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from bft.common.codec import Begin, EpochProofs, Examine, Limits, encode_frame
 from bft.common.codec.auth import Authenticator
 from bft.common.codec.signer import KeySigner, VerifiedStatements
-from bft.common.config import ClusterConfig, ReplicaConfig
+from bft.common.config import ReplicaConfig
 from bft.common.config.status import ReportedStatus
 from bft.common.net.greeting import client_refusal, peer_refusal
 from bft.common.net.schedule import Schedule
@@ -35,90 +35,35 @@ from bft.execution.journal.notes import origin_of
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.state.snapshot import Snapshot
 from bft.execution.trace import BatchTrace, Tracer
-from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import Authenticated, CheckpointCertificate, DiskRoom, Request, Seq
 from bft.protocol.parameters import SECOND
 from bft.replica.allocator import FreeMemory
 from bft.replica.disk import DataDisk
 from bft.replica.disk_keeper import DiskKeeper
 from bft.replica.first_start import FirstStart, is_too_late
-from bft.replica.identity import OwnIdentity
-from bft.replica.local_releases import LocalReleases
+from bft.replica.inheritance import Ending, Inheritance, Next, StateFactory
 from bft.replica.monitoring.delays import Totals, cpu_wait_ns
 from bft.replica.monitoring.examination import examine
 from bft.replica.monitoring.observations import Observations
 from bft.replica.monitoring.phases import Phase
 from bft.replica.monitoring.status import StatusReport
-from bft.replica.monitoring.timeline import Timeline
 from bft.replica.monitoring.voting import Voting
 from bft.replica.network import Network, file_shares
 from bft.replica.next_process import Handover
-from bft.replica.recovery import recover, require_supported_version, set_initial_versions
-from bft.replica.release_keeper import ReleaseKeeper
+from bft.replica.recovery import recover, set_initial_versions
 from bft.replica.roll_call import RollCaller
 from bft.replica.rounds.epoch_end import Succession
 from bft.replica.rounds.ports import JournalPorts, Ports
 from bft.replica.rounds.prober import PROBE_INTERVAL_NS
-from bft.replica.rounds.rounds import PausedRounds, Rounds
+from bft.replica.rounds.rounds import Rounds
 from bft.replica.scrub import Scrubber
 from bft.replica.service_watch import ServiceWatch
-from bft.replica.storage.directory import DataDirectory, DirectoryLock, Recovered
-from bft.replica.storage.first_start import Marker
+from bft.replica.storage.directory import Recovered
 from bft.replica.storage.recent_results import RecentResults
-from bft.replica.storage.wal_format import Identity
 from bft.replica.warning_log import WarningLog
 from bft_crypto.verifier import verify
 
-
-@dataclass(frozen=True, slots=True)
-class EpochHandoff:
-    """The resources that a node passes to the next epoch's node in the same process, so that clients barely wait.
-
-    Reopening the data directory would take time proportional to the size of the state.
-    """
-
-    state: ReplicatedState  # the next epoch's initial state, already on disk
-    data: DataDirectory
-    ports: dict[str, socket.socket]  # still listening, so that no connection is refused between the two nodes
-    is_first: bool  # no later epoch had begun when this process asked the peers for the replica's earlier votes
-    history: Timeline
-    releases: ReleaseKeeper
-
-    async def close(self) -> None:
-        """Release the resources when there is no next node to take them over."""
-        for port in self.ports.values():
-            port.close()
-        await self.data.close()
-
-
-class NextEpoch(Exception):
-    """Raised when the replica's epoch is over, so that a node for `epochs.current` replaces the running one."""
-
-    def __init__(self, epochs: Epochs, handoff: EpochHandoff | None, *, amnesiac: bool) -> None:
-        super().__init__(f"epoch {epochs.current.epoch} has begun")
-        self.epochs: Final = epochs
-        self.handoff: Final = handoff  # None: the replica was behind, or lost its disk
-        self.amnesiac: Final = amnesiac  # the replica may have lost votes of the next epoch, too
-
-
-class FirstStartOrdered(Exception):
-    """Raised when the administrator has ordered the first start, so that a new node replaces the running one."""
-
-    def __init__(self, ports: dict[str, socket.socket]) -> None:
-        super().__init__("the first start was ordered")
-        self.ports: Final = ports  # still listening, because the peers would replace a primary that refuses them
-
-
-class ReleaseSwitched(Exception):
-    """Raised when the next batch needs another release, so that a new process replaces the running one."""
-
-    def __init__(self, ports: dict[str, socket.socket]) -> None:
-        super().__init__("another release is in force")
-        self.ports: Final = ports
-
-
 ReplicaFactory: TypeAlias = Callable[..., Replica]  # takes the same arguments as Replica
-StateFactory: TypeAlias = Callable[[StateMachine], ReplicatedState]
 
 _UNOBSERVED: Final = frozenset({fx.Useful, fx.Proposed, fx.Send, fx.Broadcast, fx.SendReply})  # most effects
 # When all replicas are stopped together, the peer connections close within this time, and no view change is needed.
@@ -131,9 +76,10 @@ _log = structlog.get_logger()
 
 
 class Node:
-    """A running replica, which also acts as the `Process` of its rounds.
+    """One replica in one epoch.  It connects the rounds to the network, the disk and the clock, as their `Process`.
 
-    `run` serves until it is cancelled or the replica must stop, and `close` flushes the WAL.
+    The constructor recovers from the disk, `bind` opens the ports, `run` serves until something else must take over
+    (`bft.replica.inheritance`), and `close` flushes the WAL.
 
     Tests and benchmarks create faulty replicas by passing subclasses of the core and the state, through a separate
     entry point.
@@ -142,41 +88,29 @@ class Node:
     def __init__(
         self,
         config: ReplicaConfig,
+        inherited: Inheritance | None = None,
         *,
         make_replica: ReplicaFactory = Replica,
         make_state: StateFactory = ReplicatedState,
-        identity: OwnIdentity | None = None,
-        epochs: Epochs | None = None,
-        handoff: EpochHandoff | None = None,
-        listening: dict[str, socket.socket] | None = None,
-        code: LocalReleases | None = None,
-        handover: Handover | None = None,
     ) -> None:
-        """Read the keys, load the service and recover from disk.  This requires a running event loop.
-
-        `epochs` must end with the epoch of `config.cluster`.  Pass `handoff` if the previous epoch has just ended in
-        this process, the ports of `FirstStartOrdered` as `listening`, and `code` if this process has already inspected
-        the service.  The first node after a switch of releases gets the `handover`.  Raises the errors in `bft.errors`.
-        """
+        """Load the service and recover.  This requires a running event loop.  Raises the errors in `bft.errors`."""
         self.config: Final = config
         cluster = config.cluster
-        identity = identity or OwnIdentity(config)
+        inherited = inherited or Inheritance.of(config)
+        self._inherited: Final = inherited
+        identity = inherited.identity
         identity.enter_epoch(config)
         identity.check_pinned()
-        self._identity: Final = identity
-        limits = Limits.of(cluster.parameters)
-        self._epochs = epochs or Epochs((cluster,))
-        self._handoff = handoff
-        self._listening = listening if handoff is None else handoff.ports
-        code = code or LocalReleases(config)
-        self._code: Final = code
-        self._state = _new_state(cluster, code, make_state) if handoff is None else handoff.state
+        self.key: Final = identity.key.public.raw
+        self.member: Final = cluster.replicas[config.id].member
+
+        # The state, and the core that orders its batches.
+        self._open, recovered = inherited.open(config, make_state)
+        self._state: Final = self._open.state
+        self.data: Final = self._open.data
         self._state.release.replica_keys = tuple(cluster.replica_keys)
         self.executor: Final = BatchExecutor(cluster.parameters, CertifiedMemberKeys(cluster), self._state)
-        if handoff is None:
-            self.executor.admin_commands.revocations.inherit_all(cluster.revocations)
         verified = VerifiedStatements(cluster.parameters)
-        self.data, recovered = _open_data(config, handoff, limits, handover.lock if handover else None)
         signer = KeySigner(identity.key, cluster.domain, verified)
         self.core: Final = make_replica(
             id=config.id,
@@ -186,55 +120,31 @@ class Node:
             state=self._state,
             wal=self.data.batches,
         )
-        self._releases = ReleaseKeeper(code, self._state, config.data) if handoff is None else handoff.releases
-        if handoff is None:
-            # Not earlier: with data in another format, the versions in cluster.toml mean something else.
+        if recovered is not None:
+            self.executor.admin_commands.revocations.inherit_all(cluster.revocations)
+            # Not before the directory is open: with data in another format, these versions mean something else.
             set_initial_versions(cluster, self._state)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
+
+        # The rounds, and their input and output.
         self._schedule = Schedule(self._run_round)
         self.wake: Final = self._schedule.wake
-        self._observations = Observations(Timeline() if handoff is None else handoff.history)
+        self._observations = Observations(self._open.history)
         self.counters: Final = self._observations.counters
+        self._disk = DataDisk(self.data, self._on_synced, self._on_truncated)
+        limits = Limits.of(cluster.parameters)
+        authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
+        self.rounds: Final[Rounds] = Rounds(self.core, self.executor, cluster.parameters, self._ports(authenticator))
+        self.network: Final = self._new_network()
+        self._roll_caller = RollCaller(config, identity, partial(self.rounds.readiness.submit, config.id))
+        self._first_start = FirstStart(config, self.key, partial(self._end_in_this_epoch, Next.FIRST_START))
+
+        # Maintenance and monitoring.
         self._free_memory = FreeMemory()
         self._warning_log = WarningLog()
-        self._disk = DataDisk(self.data, self._on_synced, self._on_truncated)
         self._disk_keeper = DiskKeeper(self.data, self._state)
-        self.member: Final = cluster.replicas[config.id].member
-        authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
-        journal = JournalPorts(
-            files=self.data.journal,
-            bytes_max=config.own_parameters.journal_bytes_max,
-            origin=origin_of(cluster.cluster),
-            keys=cluster.replica_keys,
-            sign=identity.key.sign,
-            verify=verify,
-        )
-        ports = Ports(
-            process=self,
-            clock=time,
-            disk=self._disk,
-            journal=journal,
-            opener=authenticator,
-            encode=encode_frame,
-            client_files_max=file_shares().clients,
-        )
-        self.rounds: Final[Rounds] = Rounds(self.core, self.executor, cluster.parameters, ports)
-        self.network: Final = Network(
-            config,
-            identity,
-            self.rounds.connections,
-            peer_refusal=partial(peer_refusal, config.id),
-            client_refusal=client_refusal,
-            proofs_since=self._epochs.since,
-            follow=self._follow,
-            on_dial_refused=self.rounds.connections.on_dial_refused,
-            other_work=self.rounds.interruptions,
-        )
-        self._roll_caller = RollCaller(config, identity, partial(self.rounds.readiness.submit, config.id))
         self._scrubber = Scrubber(self._state, self.data.snapshots)
-        self.key: Final = identity.key.public.raw
-        self._first_start = FirstStart(config, self.key, self._on_first_start)
-        runtime = runtime_of(code.installed.release)
+        runtime = runtime_of(inherited.code.installed.release)
         self.watch: Final = ServiceWatch(self._state, None if runtime is None else config.data)
         place = None if self.data.snapshots is None else config.data
         self._results = RecentResults(place, cluster.parameters.checkpoint_interval, runtime)
@@ -243,7 +153,7 @@ class Node:
         self._status = StatusReport(
             config=config,
             runtime=runtime,
-            releases=self._releases,
+            releases=self._open.releases,
             core=self.core,
             executor=self.executor,
             data=self.data,
@@ -260,26 +170,59 @@ class Node:
         )
         try:
             with self.watch.blaming():
-                self._recover(recovered, handover.paused if handover else None)
+                self._recover(recovered)
         except BaseException:
             self.watch.close()
             raise
-        self._over: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
-        self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
+        self._ending: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()
+        self._has_returned = False  # `run` has returned the ending, so its caller owns the inheritance
 
-    def _recover(self, recovered: Recovered | None, paused: PausedRounds | None) -> None:
-        """Bring the new core to where the replica stopped or, after a handoff, to where the epoch begins."""
+    def _ports(self, authenticator: Authenticator) -> Ports:
+        cluster = self.config.cluster
+        journal = JournalPorts(
+            files=self.data.journal,
+            bytes_max=self.config.own_parameters.journal_bytes_max,
+            origin=origin_of(cluster.cluster),
+            keys=cluster.replica_keys,
+            sign=self._inherited.identity.key.sign,
+            verify=verify,
+        )
+        return Ports(
+            process=self,
+            clock=time,
+            disk=self._disk,
+            journal=journal,
+            opener=authenticator,
+            encode=encode_frame,
+            client_files_max=file_shares().clients,
+        )
+
+    def _new_network(self) -> Network:
+        return Network(
+            self.config,
+            self._inherited.identity,
+            self.rounds.connections,
+            peer_refusal=partial(peer_refusal, self.config.id),
+            client_refusal=client_refusal,
+            proofs_since=self._inherited.epochs.since,
+            follow=self._follow,
+            on_dial_refused=self.rounds.connections.on_dial_refused,
+            other_work=self.rounds.interruptions,
+        )
+
+    def _recover(self, recovered: Recovered | None) -> None:
+        """Bring the new core to where the replica stopped or, with an inherited state, to where the epoch begins."""
         config = self.config
         core = self.core
         if recovered is None:
             self.rounds.recover((), CheckpointCertificate((), config.cluster.parameters.begins))
-        elif recover(config, self.data, recovered, self._state, self.rounds, paused):
+        elif recover(config, self.data, recovered, self._state, self.rounds, self._inherited.paused):
             saved = self.rounds.saves.durable
             records = recovered.record_count
             _log.info("recovered", snapshot=saved, records=records, last_executed=core.last_executed, view=core.view)
         core.repeat_early_replies()
         self._results.end_replay()
-        self._releases.start()
+        self._open.releases.start()
         if self.core.last_executed < config.cluster.parameters.begins.seq:
             self.executor.admin_commands.load()  # an earlier epoch's state determines who may see the status
 
@@ -287,32 +230,35 @@ class Node:
 
     def bind(self) -> None:
         """Listen on the peer port and the client port.  Raises EnvironmentFailure if a port cannot be bound."""
-        self.network.bind(self._listening)
+        self.network.bind(self._inherited.ports)
 
-    async def run(self) -> None:
-        """Serve until cancelled.
+    async def run(self) -> Ending:
+        """Serve until cancelled, or until another node or process must take over.
 
-        Raises StorageFailure or DataDirectoryError if the replica must stop, StateDamage if it must restart, NextEpoch
-        when a new epoch begins, FirstStartOrdered when the administrator orders the first start, and ReleaseSwitched.
+        Raises StorageFailure or DataDirectoryError if the replica must stop, and StateDamage if it must restart.
         """
         with self.watch.blaming():
             self.rounds.start(self._start())
         if not self.core.is_amnesiac:
             self._first_start.mark_used()
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._schedule.serve())
-            tasks.create_task(self._disk.run_commits(self.rounds.saves))
-            tasks.create_task(self._disk.fail_with_wal())
-            tasks.create_task(self._scrubber.run())
-            tasks.create_task(self._disk_keeper.run())
-            tasks.create_task(self._observations.history.run(self._status.standing))
-            tasks.create_task(self._probe_and_measure())
-            tasks.create_task(self.network.serve())
-            following = await self._over
-            if isinstance(following, ReleaseSwitched):
+        async with asyncio.TaskGroup() as group:
+            tasks = [
+                group.create_task(self._schedule.serve()),
+                group.create_task(self._disk.run_commits(self.rounds.saves)),
+                group.create_task(self._disk.fail_with_wal()),
+                group.create_task(self._scrubber.run()),
+                group.create_task(self._disk_keeper.run()),
+                group.create_task(self._observations.history.run(self._status.standing)),
+                group.create_task(self._probe_and_measure()),
+                group.create_task(self.network.serve()),
+            ]
+            ending = await self._ending
+            if ending.next is Next.PROCESS:
                 await self._disk.drain()  # sends the last messages, which a peer may need to reach the switch
-            self._is_handed_off = True
-            raise following
+            for task in tasks:
+                task.cancel()
+        self._has_returned = True
+        return ending
 
     async def _probe_and_measure(self) -> None:
         prober = self.rounds.prober
@@ -334,7 +280,7 @@ class Node:
                 throttled_ns={name: account.throttled_ns for name, account in self.rounds.accounts.tenants.items()},
             )
             self._warn_about_clones()
-            self._releases.on_saved(self.rounds.saves.durable)
+            self._open.releases.on_saved(self.rounds.saves.durable)
             await asyncio.sleep(PROBE_INTERVAL_NS / SECOND)
 
     def _warn_about_clones(self) -> None:
@@ -363,7 +309,7 @@ class Node:
         await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)  # the requests that waited here go to the new primary
 
     async def hand_over(self, ports: dict[str, socket.socket]) -> Handover:
-        """Pause execution and commit its blocks, after `run` has raised ReleaseSwitched and before `close`.
+        """Pause execution and commit its blocks, after `run` has asked for a new process and before `close`.
 
         Raises StorageFailure, for example if the disk is too full for the blocks, or StateDamage.
         """
@@ -371,10 +317,9 @@ class Node:
         paused = self.rounds.pause()
         if self.data.snapshots is not None:
             await self.data.snapshots.commit()
-        code = self._code
-        return Handover(
-            code.config, code.installed, self._identity.files_in_use, paused, self.data.lock.duplicate(), ports
-        )
+        code = self._inherited.code
+        identity = self._inherited.identity.files_in_use
+        return Handover(code.config, code.installed, identity, paused, self.data.lock.duplicate(), ports)
 
     async def close(self) -> None:
         """Write the pending records, close all connections and release the data directory."""
@@ -386,12 +331,17 @@ class Node:
             await self._disk.drain()
         self.network.close()
         self.rounds.connections.close_all()
-        ending = self._over.result() if self._over.done() and not self._over.cancelled() else None
-        handoff = ending.handoff if isinstance(ending, NextEpoch) else None
-        if handoff is None:
+        has_ended = self._ending.done() and not self._ending.cancelled()
+        left = self._ending.result().inheritance if has_ended else None
+        if left is None or left.open_state is None:
             await self.data.close()
-        elif not self._is_handed_off:  # the node was told to stop at the same moment
-            await handoff.close()
+        if left is not None and not self._has_returned:  # the node was told to stop at the same moment
+            await left.close()
+
+    def _end_in_this_epoch(self, following: Next) -> None:
+        if not self._ending.done():
+            left = dataclasses.replace(self._inherited.afresh(self._inherited.epochs), ports=self.network.detach())
+            self._ending.set_result(Ending(following, left))
 
     # --- for the rounds
 
@@ -406,14 +356,14 @@ class Node:
             with self.watch.blaming():
                 raise
         self._switch_if_due()
-        if self.rounds.epoch_end.is_reached and not self._over.done():
+        if self.rounds.epoch_end.is_reached and not self._ending.done():
             self._advance_epoch()
         return due_ns
 
     def _switch_if_due(self) -> bool:
         is_due = self.rounds.needs_new_process
-        if is_due and not self._over.done():
-            self._over.set_result(ReleaseSwitched(self.network.detach()))
+        if is_due:
+            self._end_in_this_epoch(Next.PROCESS)
         return is_due
 
     def on_step(self, event: Event | None, effects: list[Effect]) -> None:
@@ -459,12 +409,8 @@ class Node:
     def begin(self, order: Begin) -> dict[str, Any]:
         cluster = self.config.cluster
         (member,) = [each for each in cluster.members if each.name == self.member]
-        may_have_voted = is_too_late(self._epochs, self.key, stable=self.core.stable.seq)
+        may_have_voted = is_too_late(self._inherited.epochs, self.key, stable=self.core.stable.seq)
         return self._first_start.on_begin(order, member, may_have_voted=may_have_voted)
-
-    def _on_first_start(self) -> None:
-        if not self._over.done():
-            self._over.set_result(FirstStartOrdered(self.network.detach()))
 
     def defragment(self) -> None:
         self._disk_keeper.ask_to_defragment()
@@ -497,7 +443,7 @@ class Node:
         stable = self.core.stable
         state = self._state.checkpoints.snapshot_at(stable.seq)
         if state is not None:
-            epochs = self._epochs.extended((make_epoch_proof(stable, state),))
+            epochs = self._inherited.epochs.extended((make_epoch_proof(stable, state),))
             frame = encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch)))
             for connection in self.rounds.connections.of_clients:
                 connection.transport.send(frame)
@@ -506,26 +452,24 @@ class Node:
 
     def _follow(self, proofs: bytes) -> None:
         """Follow a peer's proofs to a later epoch. Raises InvalidMessage if the proofs are invalid."""
-        epochs = self._epochs.follow(proofs)
-        certificate = certificate_in(epochs.proofs[len(self._epochs.proofs)], self.config.cluster)
+        epochs = self._inherited.epochs.follow(proofs)
+        certificate = certificate_in(epochs.proofs[len(self._inherited.epochs.proofs)], self.config.cluster)
         succession = self.rounds.epoch_end.follow(certificate)
-        if succession is not None and not self._over.done():
+        if succession is not None and not self._ending.done():
             self._leave_epoch(epochs, succession)
 
     def _leave_epoch(self, epochs: Epochs, succession: Succession) -> None:
-        handoff = None
-        if succession.keeps_state:
+        left = self._inherited.afresh(epochs)
+        if succession.keeps_state:  # otherwise the replica was behind, or lost its disk
             ports = self.network.detach()
-            handoff = EpochHandoff(
-                self._state, self.data, ports, succession.is_first, self._observations.history, self._releases
-            )
-        self._over.set_result(NextEpoch(epochs, handoff, amnesiac=succession.is_amnesiac))
+            left = dataclasses.replace(left, ports=ports, open_state=self._open, has_not_voted=succession.is_first)
+        self._ending.set_result(Ending(Next.EPOCH, left, succession.is_amnesiac))
 
     # --- start
 
     def _start(self) -> Start:
         """Build the start event.  A new process always asks its peers for earlier votes: its files may be outdated."""
-        if self._handoff is not None and self._handoff.is_first:
+        if self._inherited.has_not_voted:
             return Start()
         if self._is_amnesiac:
             lost = str(self.config.data)
@@ -536,22 +480,3 @@ class Node:
                 volume=self._first_start.blank_id,
             )
         return Start(1 + secrets.randbits(63), self._is_amnesiac)
-
-
-def _open_data(
-    config: ReplicaConfig, handoff: EpochHandoff | None, limits: Limits, lock: DirectoryLock | None
-) -> tuple[DataDirectory, Recovered | None]:
-    if handoff is not None:
-        handoff.data.enter_epoch(limits)
-        return handoff.data, None
-    cluster = config.cluster
-    if cluster.epoch == 0 and cluster.genesis_root is None and Marker(config.first_start).is_unused:
-        require_supported_version(config, cluster.versions)  # opening the directory would use up the first start
-    identity = Identity(cluster.cluster, config.first_id)
-    return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits, lock)
-
-
-def _new_state(cluster: ClusterConfig, code: LocalReleases, make_state: StateFactory) -> ReplicatedState:
-    state = make_state(code.first_service())
-    state.set_policy(cluster.policy)
-    return state

@@ -9,6 +9,7 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -33,18 +34,11 @@ from bft.replica import logs
 from bft.replica.allocator import keep_large_blocks, return_free_pages
 from bft.replica.first_start import begin_volume, prepare_volume
 from bft.replica.identity import OwnIdentity
+from bft.replica.inheritance import Ending, Inheritance, Next, StateFactory
 from bft.replica.local_releases import LocalReleases
 from bft.replica.monitoring.server import MonitoringServer
 from bft.replica.next_process import Handover, Invocation
-from bft.replica.node import (
-    EpochHandoff,
-    FirstStartOrdered,
-    NextEpoch,
-    Node,
-    ReleaseSwitched,
-    ReplicaFactory,
-    StateFactory,
-)
+from bft.replica.node import Node, ReplicaFactory
 from bft.replica.non_member import NonMember
 from bft.replica.service_watch import STACK_SIGNAL
 from bft.replica.storage.directory import note_lost
@@ -161,8 +155,13 @@ async def serve(
         for number in _STOP_SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
-        new_node = partial(Node, make_replica=make_replica, make_state=make_state, code=code)
-        handover = await _serve_epochs(config, code, new_node, handover, stop)
+        identity = OwnIdentity(config, handover.identity if handover else None)
+        prepare_volume(config)
+        inherited = Inheritance(identity, code, known_epochs(config))
+        if handover is not None:
+            inherited = replace(inherited, ports=handover.ports, lock=handover.lock, paused=handover.paused)
+        make_node = partial(Node, make_replica=make_replica, make_state=make_state)
+        handover = await _serve_epochs(config, inherited, make_node, stop)
     if handover is not None:
         # A stop must not get lost.  From here on a signal ends the process, and an earlier one reaches `stop` now.
         for number in _STOP_SIGNALS:
@@ -173,51 +172,35 @@ async def serve(
 
 async def _serve_epochs(
     config: ReplicaConfig,
-    code: LocalReleases,
-    new_node: Callable[..., Node],
-    handover: Handover | None,
+    inherited: Inheritance,
+    make_node: Callable[[ReplicaConfig, Inheritance], Node],
     stop: asyncio.Event,
 ) -> Handover | None:
-    identity = OwnIdentity(config, handover.identity if handover else None)
-    prepare_volume(config)
-    epochs = known_epochs(config)
-    key = identity.key.public.raw
-    make_node = partial(new_node, identity=identity)
-    handoff: EpochHandoff | None = None
-    listening = handover.ports if handover else None
+    key = inherited.identity.key.public.raw
     if not gc.get_freeze_count():
         gc.freeze()  # the modules are permanent; a node is not
     while not stop.is_set():
+        epochs = inherited.epochs
         if epochs.proofs:
             config = config.in_epoch(epochs.current, key)
             structlog.contextvars.bind_contextvars(replica=config.id)
         if epochs.current.unused_edit:
             _log.warning("an edited address is not used", reason=epochs.current.unused_edit)
-        inherited = handoff
-        handoff = None
         if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):
-            try:
-                return await _serve_epoch(
-                    make_node(config, epochs=epochs, handoff=inherited, listening=listening, handover=handover),
-                    handover.ports["admin"] if handover else None,
-                    stop,
-                )
-            except NextEpoch as following:
-                epochs = following.epochs
-                handoff = following.handoff
-                listening = None
-                note_lost(config.data, lost=following.amnesiac)
-            except FirstStartOrdered as ordered:
-                listening = ordered.ports
+            ending = await _serve_epoch(make_node(config, inherited), inherited.ports.get("admin"), stop)
+            if not isinstance(ending, Ending):
+                return ending
+            inherited = ending.inheritance
+            if ending.next is Next.EPOCH:
+                note_lost(config.data, lost=ending.is_amnesiac)
+            else:
                 begin_volume(config)
         else:
-            if inherited is not None:
-                await inherited.close()
-            epochs = await _unless(stop, NonMember(config, identity, epochs, code).run()) or epochs
-        epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
-        handover = None
-    if handoff is not None:
-        await handoff.close()
+            await inherited.close()
+            found = await _unless(stop, NonMember(config, inherited.identity, epochs, inherited.code).run())
+            inherited = inherited.afresh(found or epochs)
+        inherited.epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
+    await inherited.close()
     return None
 
 
@@ -234,8 +217,8 @@ async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> 
         await asyncio.gather(found, stopped, return_exceptions=True)
 
 
-async def _serve_epoch(node: Node, admin_port: socket.socket | None, stop: asyncio.Event) -> Handover | None:
-    """Serve one epoch until a stop or a switch of releases.  Also raises NextEpoch and FirstStartOrdered."""
+async def _serve_epoch(node: Node, admin_port: socket.socket | None, stop: asyncio.Event) -> Ending | Handover | None:
+    """Run and close a node.  Return what the next node or the next process needs, or None after a stop."""
     config = node.config
     admin = MonitoringServer(
         config.listen_admin,
@@ -257,16 +240,16 @@ async def _serve_epoch(node: Node, admin_port: socket.socket | None, stop: async
             durability=str(config.durability),
             epoch=config.cluster.epoch,
         )
-        try:
-            await _until(stop, node)
-        except ReleaseSwitched as switch:
-            return await node.hand_over({**switch.ports, "admin": admin_port.dup()})
+        ending = await _until(stop, node)
+        if ending is not None and ending.next is Next.PROCESS:
+            return await node.hand_over({**ending.inheritance.ports, "admin": admin_port.dup()})
     finally:
         collecting.cancel()
         await admin.stop()
         await node.close()
-    _log.info("stopped", last_executed=node.core.last_executed)
-    return None
+    if ending is None:
+        _log.info("stopped", last_executed=node.core.last_executed)
+    return ending
 
 
 async def _collect_earlier_node(config: ReplicaConfig) -> None:
@@ -282,7 +265,7 @@ async def _collect_earlier_node(config: ReplicaConfig) -> None:
         gc.collect()
 
 
-async def _until(stop: asyncio.Event, node: Node) -> None:
+async def _until(stop: asyncio.Event, node: Node) -> Ending | None:
     async def leadership_transferred() -> None:
         await stop.wait()
         await node.transfer_leadership()
@@ -294,9 +277,12 @@ async def _until(stop: asyncio.Event, node: Node) -> None:
     finally:
         stopping.cancel()
         running.cancel()
-        results = await asyncio.gather(running, stopping, return_exceptions=True)
-    if isinstance(results[0], BaseException) and not isinstance(results[0], asyncio.CancelledError):
-        raise _cause(results[0])
+        result, _ = await asyncio.gather(running, stopping, return_exceptions=True)
+    if isinstance(result, asyncio.CancelledError):
+        return None
+    if isinstance(result, BaseException):
+        raise _cause(result)
+    return result
 
 
 def _cause(error: BaseException) -> BaseException:

@@ -4,12 +4,12 @@ from pathlib import Path
 
 from bft.common.releases.release import Release, find_release
 
-_LENDING_FOLDER = Path(__file__).with_name("release")  # contains only the release `lent`
+LENDING_FOLDER = Path(__file__).with_name("release")  # contains only the release `lent`
 
 
 def release_of(service: str) -> Release:
     """The installed release of a service."""
-    release = find_release(service, _LENDING_FOLDER) or find_release(service)
+    release = find_release(service, LENDING_FOLDER) or find_release(service)
     assert release is not None
     return release
 

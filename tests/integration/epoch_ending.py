@@ -1,17 +1,22 @@
 """Wait until a replica in this process ends its epoch."""
 
-import pytest
+from dataclasses import replace
 
+from bft.common.config import ReplicaConfig
+from bft.common.proofs.epochs import Epochs
 from bft.replica import Node
-from bft.replica.node import NextEpoch
+from bft.replica.inheritance import Ending, Inheritance, Next
 
 
-async def ending(node: Node) -> NextEpoch:
+async def ending(node: Node) -> Ending:
     """Serve until the epoch is over."""
     node.bind()
-    with pytest.raises(ExceptionGroup) as group:
-        await node.run()
+    over = await node.run()
     await node.close()
-    (over,) = group.value.exceptions
-    assert isinstance(over, NextEpoch)
+    assert over.next is Next.EPOCH
     return over
+
+
+def restarted(config: ReplicaConfig, epochs: Epochs) -> Inheritance:
+    """What a node in a new process begins with."""
+    return replace(Inheritance.of(config), epochs=epochs)

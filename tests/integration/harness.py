@@ -29,7 +29,6 @@ from bft.common.codec import (
 )
 from bft.common.codec.signer import KeySigner
 from bft.common.config import Address, ClusterConfig, Member, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
-from bft.common.releases.kept import keep
 from bft.consensus.effects import Effect
 from bft.consensus.events import Event, Instant
 from bft.consensus.replica import Replica
@@ -49,7 +48,7 @@ from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER, prefix_of
-from tests.helpers.releases import release_of
+from tests.helpers.releases import code_digest
 
 KEY_VALUE = "bft.kv:KeyValue"
 # For tests that expect view 0 and are not about timeouts, so that a stalled machine causes no view change.
@@ -85,14 +84,11 @@ def make_cluster(
         for i in range(n)
     )
     limits = Parameters(n=n, **parameters)
-    release = None if service == KEY_VALUE else release_of(service)
-    if release is not None:
-        keep(directory, release)  # where the processes of replicas find it
     cluster = ClusterConfig(
         cluster=name,
         epoch=0,
         service=service,
-        release="" if release is None else release.digest,
+        release="" if service == KEY_VALUE else code_digest(service),
         members=founders,
         replicas=entries,
         parameters=limits,

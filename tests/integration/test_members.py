@@ -26,6 +26,7 @@ from bft.protocol.messagepack import pack
 from bft.replica import Node
 from bft.replica.run import serve
 from bft_crypto.ca import CertificateAuthority
+from tests.integration.epoch_ending import restarted
 from tests.integration.fake_replicas import FakeReplicas, until
 from tests.integration.harness import add_client, decide, give_new_key, identity_of, make_cluster, replica_config
 from tests.unit.common.proofs.epochs import FOUR, ClusterWithKeys
@@ -173,7 +174,7 @@ async def test_a_renumbered_replica_keeps_working_and_retains_its_data_after_a_r
             await until(lambda: cores[-1].last_executed >= last)  # it votes even while it is catching up
 
     config = replica_config(tmp_path, 3)
-    alone = Node(in_present_epoch(config), epochs=known_epochs(config))
+    alone = Node(in_present_epoch(config), restarted(in_present_epoch(config), known_epochs(config)))
     assert alone.core.id == 1
     assert alone.core.last_executed >= last
     await alone.close()

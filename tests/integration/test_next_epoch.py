@@ -21,11 +21,11 @@ from bft.execution.governance.pending_commands import CommandKind
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import Checkpoint, StableCheckpoint
 from bft.replica import Node
-from bft.replica.node import NextEpoch
+from bft.replica.inheritance import Ending, Next
 from bft.replica.run import serve
 from bft.replica.storage.first_start import LOST
 from bft_crypto.keys import PrivateKey
-from tests.integration.epoch_ending import ending
+from tests.integration.epoch_ending import ending, restarted
 from tests.integration.fake_replicas import until
 from tests.integration.harness import Filtered, decide, make_cluster, replica_config, running, until_all_executed
 from tests.unit.replica.storage.snapshots import before_each_commit
@@ -71,14 +71,14 @@ async def test_a_replica_saves_the_final_state_before_leaving_an_epoch(tmp_path,
     assert not any(task.done() for task in endings)
     may_save.set()
     found = await asyncio.gather(*endings)
-    handoffs = [over.handoff for over in found if over.handoff is not None]
-    assert len(handoffs) == 4
-    assert not any(handoff.is_first for handoff in handoffs)  # an earlier process may have signed in the next epoch
-    for handoff in handoffs:
-        await handoff.close()
+    for over in found:
+        assert over.inheritance.open_state is not None
+        assert not over.inheritance.has_not_voted  # an earlier process may have signed in the next epoch
+        await over.inheritance.close()
 
-    epochs = found[0].epochs  # killed now, replica 0 restarts from the disk
-    again = Node(replace(replica_config(tmp_path, 0), cluster=epochs.current), epochs=epochs)
+    epochs = found[0].inheritance.epochs  # killed now, replica 0 restarts from the disk
+    config = replace(replica_config(tmp_path, 0), cluster=epochs.current)
+    again = Node(config, restarted(config, epochs))
     assert again.core.last_executed == 16
     await again.close()
 
@@ -90,10 +90,10 @@ async def test_the_lost_disk_marker_survives_an_epoch_change_only_during_recover
     config = replica_config(tmp_path, 0)
     (config.data / LOST).touch()
 
-    async def end(node: Node, _admin_port: object, stop: asyncio.Event) -> None:
+    async def end(node: Node, _admin_port: object, stop: asyncio.Event) -> Ending:
         await node.close()
         stop.set()
-        raise NextEpoch(epochs, None, amnesiac=amnesiac)
+        return Ending(Next.EPOCH, restarted(config, epochs), amnesiac)
 
     monkeypatch.setitem(serve.__globals__, "_serve_epoch", end)
     await serve(config)
@@ -122,8 +122,8 @@ async def test_an_epoch_change_needs_no_recovery_and_interrupts_no_client(tmp_pa
         async with AsyncExitStack() as stack:
             nodes = []
             for config, over in zip(configs, found, strict=True):
-                assert over.handoff is not None
-                nodes.append(await stack.enter_async_context(running(config, epochs=over.epochs, handoff=over.handoff)))
+                assert over.inheritance.open_state is not None
+                nodes.append(await stack.enter_async_context(running(config, inherited=over.inheritance)))
             assert not any(node.core.recovery_state for node in nodes)
             result = await client.with_receipt.put(b"after", b"2")
             await until_all_executed(nodes)
@@ -131,6 +131,6 @@ async def test_an_epoch_change_needs_no_recovery_and_interrupts_no_client(tmp_pa
     proven = result.receipt.verify(load_cluster(tmp_path))  # which knows only the first epoch
     assert (proven.epoch, proven.name) == (1, "test")
 
-    again = Node(configs[0], epochs=found[0].epochs)
+    again = Node(configs[0], restarted(configs[0], found[0].inheritance.epochs))
     assert again.core.last_executed == executed
     await again.close()

@@ -19,7 +19,7 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.certificates import CertificateRegistry
 from bft.ops.status.observation import Observer
 from bft.replica import Node
-from bft.replica.identity import OwnIdentity
+from bft.replica.inheritance import Inheritance
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate
 from bft_crypto.keys import PrivateKey
@@ -212,14 +212,14 @@ async def test_a_replica_presents_its_renewed_certificate_and_ignores_an_invalid
 async def test_a_half_written_certificate_does_not_block_switching_to_a_new_ca(tmp_path):
     cluster = make_cluster(tmp_path, 1)
     config = replica_config(tmp_path, 0)
-    identity = OwnIdentity(config)
+    inherited = Inheritance.of(config)
     config.certificate.write_bytes(b"-----BEGIN")
     reissue(tmp_path, ca=foreign_ca(tmp_path))
     (owner,) = cluster.members
     authorities = (*owner.authorities, CertificateAuthority.load(tmp_path / "foreign").public)
     later = replace(cluster, members=(replace(owner, authorities=authorities),))
     async with (
-        running(replace(config, cluster=later), identity=identity),
+        running(replace(config, cluster=later), inherited=inherited),
         bft.Client(later, load_identity(tmp_path / "clients" / "test")) as client,
     ):
         await client.put(b"key", b"")

@@ -19,6 +19,7 @@ from bft.gateways.listener import GatewayListener
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ProcessCluster, stop
 from tests.golden.executions.table_reads import POLICY, SCALARS, Yard
+from tests.helpers.releases import LENDING_FOLDER
 from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
 from tests.integration.identity_provider import AUDIENCE
 
@@ -34,7 +35,9 @@ def yard(tmp_path_factory) -> Iterator[ProcessCluster]:
     make_cluster(cluster.directory, service=SERVICE, policy=Policy(POLICY), versions=Versions(3, 1), **PATIENT)
     add_client(cluster.directory, "ada")
     try:
-        cluster.up()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PYTHONPATH", str(LENDING_FOLDER), prepend=":")
+            cluster.up()
         with bft.sync.connect(cluster.directory, identity="ada") as client:
             for owner in ("east", "north", "south", "west", "a/b", "7"):
                 client.service(Yard).stock(owner, 200, HOSTILE)

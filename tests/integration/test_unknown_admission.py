@@ -20,7 +20,7 @@ from bft.protocol.rejections import Rejection
 from bft.replica import Node
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
-from tests.integration.epoch_ending import ending
+from tests.integration.epoch_ending import ending, restarted
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     RawClient,
@@ -80,17 +80,17 @@ async def test_after_missing_an_epoch_a_replica_refuses_clients_until_state_tran
             await until(lambda: laggard.status()["snapshot_seq"] >= 4)
         await decide(tmp_path, CommandKind.MEMBERS, MemberChange(1).encode())
         found = await asyncio.gather(*endings)
-    epochs = found[0].epochs
+    epochs = found[0].inheritance.epochs
     configs = [replace(replica_config(tmp_path, replica), cluster=epochs.current) for replica in range(4)]
     async with AsyncExitStack() as stack:
-        laggard = await stack.enter_async_context(running(configs[3], epochs=epochs))
+        laggard = await stack.enter_async_context(running(configs[3], inherited=restarted(configs[3], epochs)))
         await assert_serves_only_the_status(tmp_path, laggard)
         thief = identity_of(tmp_path, "thief")
         with pytest.raises(BadResponse, match=UNKNOWN):
             await inspect(epochs.current, 3, thief)
 
         for config, over in zip(configs, found, strict=False):
-            await stack.enter_async_context(running(config, epochs=epochs, handoff=over.handoff))
+            await stack.enter_async_context(running(config, inherited=over.inheritance))
         await until(lambda: laggard.core.readable)
         with pytest.raises(BadResponse, match=Rejection.REVOKED):
             await inspect(epochs.current, 3, thief)

@@ -20,6 +20,7 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.service import ACT_FOR_USERS
 from tests.e2e.harness import ENVIRONMENT, ROOT
+from tests.helpers.releases import LENDING_FOLDER
 from tests.integration.harness import PATIENT, add_client, make_cluster
 from tests.integration.identity_provider import AUDIENCE, Issuer, running_issuer
 
@@ -93,7 +94,7 @@ def running_cluster(directory: Path) -> Iterator[None]:
     replicas = sorted(directory.glob("replica-*"))
     try:
         for replica in replicas:
-            launcher.start(replica, settings={"PYTHONPATH": str(ROOT)})
+            launcher.start(replica, settings={"PYTHONPATH": f"{ROOT}:{LENDING_FOLDER}"})
         yield
     finally:
         launcher.stop(replicas, grace_s=0.0)

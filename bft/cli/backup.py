@@ -1,16 +1,14 @@
 """`bft backup` and `bft restore`: save the certified state to a file, and create a new cluster from that state."""
 
-import shutil
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from bft.cli.calls import as_administrator
+from bft.cli.journal_reading import code_option, releases_option
 from bft.cli.options import (
     PATH,
     REPLICAS,
@@ -33,12 +31,13 @@ from bft.cli.output import (
     warn,
     warn_of_retired,
 )
-from bft.errors import VerificationFailed
 
 if TYPE_CHECKING:
+    from bft.ops.journal.release_choice import NamedCode
     from bft.ops.journal.selection import Moment
     from bft.ops.restore.backup import SavedBackup
     from bft.ops.restore.backup_replay import BackedUpState
+    from bft.ops.restore.restoring import Restored
 
 _files_argument = click.argument("files", metavar="FILE...", type=PATH, nargs=-1)
 _until_option = moment_option(
@@ -54,9 +53,6 @@ _archive_option = click.option(
 )
 _trust_option = click.option(
     "--trust-prepared", is_flag=True, help="Continue past a prepared batch that a later view may have replaced."
-)
-_releases_option = click.option(
-    "--releases", metavar="DIR", type=PATH, help="Also look for the service's releases in DIR."
 )
 
 
@@ -158,7 +154,8 @@ def _summary(out: Path, made: "SavedBackup") -> str:
 @_archive_option
 @_until_option
 @_trust_option
-@_releases_option
+@releases_option
+@code_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def verify(
     files: tuple[Path, ...],
@@ -168,73 +165,38 @@ def verify(
     until: "Moment | None",
     trust_prepared: bool,
     releases: Path | None,
+    named: "list[NamedCode]",
     as_json: bool,
 ) -> None:
     """Verify backups offline, using only the public keys in cluster.toml, and report what they would restore.
 
     The batches after the latest checkpoint are executed on a copy of the state, so if you run your own service, the
     releases that executed them must be on this machine. The copy is kept in TMPDIR, or next to the first FILE if no
-    temporary directory is writable. Exits with 8 if a FILE contains anything that was not signed by a quorum.
+    temporary directory is writable. Exits with 8 if a FILE contains anything that was not signed by a quorum, and
+    with 12 if the batches may have run other code than the release in force, which you then name with --code.
     """
-    with _opened(files, cluster, archive, until, trust_prepared=trust_prepared, releases=releases) as found:
-        warn_of_retired(found.retired)
-        if as_json:
-            fields = ("seq", "time_ns", "checkpoint", "signers", "retired", "prepared", "archived", "left_out")
-            print_json(
-                {"valid": True, "cluster": found.config.cluster, "root": found.snapshot.root.hex()}
-                | {"items": found.snapshot.usage().keys}
-                | {name: getattr(found, name) for name in fields}
-                | {"ends_in_doubt": found.ends_in_doubt, "on_trust": _taken_on_trust(found)}
-            )
-        else:
-            click.echo("valid: " + "\n".join(_describe(found)))
+    from bft.ops.restore.restoring import Sources, verify_backups
+
+    _require_input(files, archive)
+    with showing_progress() as progress:
+        found = verify_backups(Sources(cluster, files, archive, until, trust_prepared, releases, named), progress)
+    warn_of_retired(found.retired)
+    if as_json:
+        fields = ("items", "seq", "time_ns", "checkpoint", "signers", "retired", "prepared", "archived", "left_out")
+        print_json(
+            {"valid": True, "cluster": found.config.cluster, "root": found.root.hex()}
+            | {name: getattr(found, name) for name in fields}
+            | {"ends_in_doubt": found.ends_in_doubt, "on_trust": _taken_on_trust(found)}
+        )
+    else:
+        click.echo("valid: " + "\n".join(_describe(found)))
 
 
-@contextmanager
-def _opened(
-    backups: Sequence[Path],
-    cluster: Path,
-    archive: Path | None,
-    until: "Moment | None",
-    *,
-    trust_prepared: bool,
-    releases: Path | None,
-    override: bool = False,
-    followed_overrides: Sequence[str] = (),
-    ignored_overrides: Sequence[str] = (),
-    near: Path | None = None,
-) -> Iterator["BackedUpState"]:
-    from bft.common.proofs.epochs import load_epochs
-    from bft.ops.journal.release_choice import Code
-    from bft.ops.releases import release_folders_near
-    from bft.ops.restore.backup import open_backups
-
+def _require_input(backups: Sequence[Path], archive: Path | None) -> None:
     if not backups and archive is None:
         raise click.UsageError(
             "no backup was specified: pass a backup file, or --archive with an archive that starts at the first batch"
         )
-    folders = release_folders_near(cluster, archive)
-    if releases is not None:
-        folders.append(releases)
-    with ExitStack() as stack:
-        with showing_progress() as progress:
-            opening = open_backups(
-                backups,
-                load_epochs(cluster),
-                until=until,
-                archive=archive,
-                trust_prepared=trust_prepared,
-                near=near,
-                code=Code(
-                    folders=folders,
-                    override=override,
-                    followed_overrides=followed_overrides,
-                    ignored_overrides=ignored_overrides,
-                ),
-                progress=progress,
-            )
-            found = stack.enter_context(opening)
-        yield found
 
 
 def _describe(found: "BackedUpState") -> list[str]:
@@ -262,7 +224,7 @@ def _describe(found: "BackedUpState") -> list[str]:
         lines += [f"  {period.describe()}" for period in found.choice.periods]
         lines.append(f"  executed on {python_version()}; the code and Python must match what the replicas ran")
     if found.ends_in_doubt:
-        lines.append(f"  without {found.left_out} later batches, because {_doubt(found)}")
+        lines.append(f"  without {found.left_out} later batches, because {found.doubt}")
     elif found.left_out:
         lines.append(f"  without {found.left_out} later batches, because batch {found.seq + 1} is missing or left out")
     if found.epochs.current.epoch > config.epoch:
@@ -274,10 +236,6 @@ def _describe(found: "BackedUpState") -> list[str]:
         f"taken from the directories of {quorums.n - quorums.quorum + 1} correct replicas after the cluster stopped"
     )
     return lines
-
-
-def _doubt(found: "BackedUpState") -> str:
-    return f"batch {found.seq} is only prepared, and a later view may have replaced it"
 
 
 def _taken_on_trust(found: "BackedUpState") -> list[str]:
@@ -306,7 +264,8 @@ def _taken_on_trust(found: "BackedUpState") -> list[str]:
 @_archive_option
 @_until_option
 @_trust_option
-@_releases_option
+@releases_option
+@code_option
 @click.option("--out", "directory", metavar="DIR", type=PATH, required=True, help="The new cluster's directory.")
 @click.option("--name", help="First part of the cluster's id. Default: DIR's name, or consortium if you pass cards.")
 @click.option("--threshold", type=click.IntRange(1), help="With cards: how many members must approve a change.")
@@ -314,18 +273,6 @@ def _taken_on_trust(found: "BackedUpState") -> list[str]:
 @click.option("--replicas", "-n", type=REPLICAS, help="Number of replicas. Default: the same as in the old cluster.")
 @place_options
 @key_options
-@click.option(
-    "--override", is_flag=True, help="Execute the batches of the last release in force with the installed code instead."
-)
-@click.option(
-    "--follow-override",
-    metavar="DIGEST",
-    multiple=True,
-    help="Accept that the replicas ran this release under an override, although the members have not approved it.",
-)
-@click.option(
-    "--ignore-override", metavar="DIGEST", multiple=True, help="Ignore the statements that replicas ran this release."
-)
 @click.pass_context
 def restore(
     context: click.Context,
@@ -337,14 +284,15 @@ def restore(
     until: "Moment | None",
     trust_prepared: bool,
     releases: Path | None,
+    named: "list[NamedCode]",
     directory: Path,
     name: str | None,
     threshold: int | None,
     anyway: bool,
-    override: bool,
-    follow_override: tuple[str, ...],
-    ignore_override: tuple[str, ...],
-    **plan: Any,
+    replicas: int | None,
+    passphrase: bool,
+    token: str | None,
+    **places: Any,
 ) -> None:
     """Create a new cluster in DIR that starts from the latest state that the backups prove.
 
@@ -355,6 +303,9 @@ def restore(
     or to --until. They must produce the results that the archive has recorded. If the archive starts at the first
     batch, no backup is required.
 
+    Each batch runs the release in force. If a replica states that it ran other code, the command exits with 12 and
+    lists the candidates for --code.
+
     Without cards, the new cluster has a single member with a new CA and new keys, as after `bft cluster init`. Several
     members restore a cluster in the same way as they founded it. Each member creates DIR and a card with
     `bft member init DIR --keep OLD`, runs this command with the same files, and compares the fingerprint.
@@ -362,16 +313,10 @@ def restore(
     All keys and values, the policy and the agreed time are preserved. Writes made after the backup are lost, so
     revisions and offsets jump ahead, and a client that resumes from a lost revision or offset is told to read again.
     """
-    from bft.common.config import short_id
-    from bft.common.config.cards import SUFFIX, Card
-    from bft.execution.journal.tree import edge_in
-    from bft.ops.directory import LIBRARIES, RESTORED_FROM
-    from bft.ops.founding.new_cluster import Terms, next_step
+    from bft.common.config.cards import SUFFIX
+    from bft.ops.founding.new_cluster import Terms
     from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
-    from bft.ops.kubernetes.namespaces import note_restore
-    from bft.ops.machines.hosts import load_directories
-    from bft.ops.restore.backup import restore_alone, restore_together
-    from bft_crypto.names import OWNER
+    from bft.ops.restore.restoring import Sources, restore_alone, restore_together
 
     cards = [path for path in files if path.suffix == SUFFIX]
     lists = [path for path in files if path.suffix == REVOCATIONS_SUFFIX]
@@ -381,68 +326,42 @@ def restore(
             "a revocation list requires cards: without them the cluster gets a new CA, and no old certificate is "
             f"valid, so omit {lists[0]}"
         )
-    beside_cards = [card.with_suffix(REVOCATIONS_SUFFIX) for card in cards]
-    lists += [path for path in beside_cards if path.exists() and path not in lists]
-    if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
+    origins = {context.get_parameter_source(option) for option in ("replicas", "passphrase", "token", *places)}
+    if cards and origins != {click.core.ParameterSource.DEFAULT}:
         raise click.UsageError(
             "options for replicas and keys cannot be used with cards, which already specify them: "
             "pass these options to `bft member init` instead"
         )
-    with _opened(
-        backups,
-        cluster,
-        archive,
-        until,
-        trust_prepared=trust_prepared,
-        releases=releases,
-        override=override,
-        followed_overrides=follow_override,
-        ignored_overrides=ignore_override,
-        near=directory,
-    ) as found:
-        if found.ends_in_doubt:
-            raise VerificationFailed(
-                f"nothing was restored: {_doubt(found)}; add another replica's backup, or pass --until {found.seq} "
-                f"to omit the {found.left_out} later batches, or --trust-prepared to execute them"
-            )
-        stated = found.stated
-        if stated.is_bound and not override:
-            found.choice.require(stated.in_force, "nothing was restored: the new cluster")
-        is_overridden = override or bool(found.choice.override_for(found.seq + 1, stated, found.config))
-        warn_of_retired(found.retired)
-        old = found.config
-        terms = Terms(name=name, threshold=threshold, anyway=anyway)
-        description = _describe(found)
-        end = edge_in(found.snapshot)
+    _require_input(backups, archive)
+    sources = Sources(cluster, backups, archive, until, trust_prepared, releases, named)
+    terms = Terms(name=name, threshold=threshold, anyway=anyway)
+    with showing_progress() as progress:
         if cards:
-            made = restore_together(found, directory, [Card.load(path) for path in cards], terms, lists)
-            show_members(made)
+            restored = restore_together(sources, directory, cards, terms, revocations=lists, progress=progress)
         else:
-            plan["protection"] = key_protection(plan.pop("passphrase"), plan.pop("token"))
-            plan["replicas"] = plan["replicas"] or len(old.replicas)
-            member = old.members[0].name if len(old.members) == 1 else OWNER
-            made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
-    old_directory = cluster if cluster.is_dir() else cluster.parent
-    note_restore(directory, old_directory, old)
-    (directory / RESTORED_FROM).write_text(f"{old.cluster}\n")
-    if (old_directory / LIBRARIES).exists() and not (directory / LIBRARIES).exists():
-        shutil.copy(old_directory / LIBRARIES, directory)
-    click.echo(f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with")
-    click.echo("\n".join(description))
-    click.echo(
-        f"a new journal begins, whose first entry refers to the old one: {end.size} batches, root {end.root.hex()}"
-    )
-    if stated.is_bound and (is_overridden or stated.pending):
-        click.echo(
-            f"the new cluster runs the release {stated.in_force[:12]}, because overrides and approvals of successors "
-            "are not restored: propose the newer code with `bft cluster upgrade`"
+            plan = MemberPlan(protection=key_protection(passphrase, token), **places)
+            restored = restore_alone(sources, directory, plan, terms, replicas=replicas, progress=progress)
+    warn_of_retired(restored.old.retired)
+    if cards:
+        show_members(restored.config)
+    click.echo("\n".join(_about_restore(restored, directory)))
+    click.echo(f"compare the fingerprint with all members; then {restored.next_step}" if cards else restored.next_step)
+
+
+def _about_restore(restored: "Restored", directory: Path) -> Iterator[str]:
+    from bft.common.config import short_id
+
+    made = restored.config
+    end = restored.old_journal
+    yield f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with"
+    yield from _describe(restored.old)
+    yield f"a new journal begins, whose first entry refers to the old one: {end.size} batches, root {end.root.hex()}"
+    if restored.omits_code:
+        yield (
+            f"the new cluster runs the release {restored.old.stated.in_force[:12]}, because overrides and approvals of "
+            "successors are not restored: propose the newer code with `bft cluster upgrade`"
         )
-    click.echo("the policy was restored too: any right that was withdrawn after that time is valid again")
-    click.echo("keep the old cluster.toml and cluster.epochs: they are required to verify the old cluster's receipts")
-    if len(made.members) < len(old.members):
-        click.echo("the policy still refers to the clients of all old members: `bft policy show` prints it")
-    options = " --new"
-    if load_directories(old_directory):
-        options += f" --instead-of {quote(str(old_directory))}"
-    step = next_step(directory, options)
-    click.echo(f"compare the fingerprint with all members; then {step}" if cards else step)
+    yield "the policy was restored too: any right that was withdrawn after that time is valid again"
+    yield "keep the old cluster.toml and cluster.epochs: they are required to verify the old cluster's receipts"
+    if len(made.members) < len(restored.old.config.members):
+        yield "the policy still refers to the clients of all old members: `bft policy show` prints it"

@@ -13,7 +13,7 @@ from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.journal_reading import export, releases, replay, show
 from bft.cli.options import PATH, cluster_option
 from bft.cli.output import Group, clear_progress, examples, on_trust, print_json, showing_progress, warn
-from bft.errors import BftError, ExitCode, VerificationFailed
+from bft.errors import ExitCode
 
 if TYPE_CHECKING:
     from bft.common.proofs.cosignatures import NoteKey
@@ -96,8 +96,7 @@ def sync(
     Exits with 13 if the archive has a gap, with 8 if it is damaged or the replicas signed two different histories, and
     with 7 if a witness did not cosign.
     """
-    from bft.ops.journal.origin import Origin
-    from bft.ops.journal.sync import drive_to_checkpoint, sync_archive
+    from bft.ops.journal.sync import sync_journal
 
     is_offline = replica is not None or cluster is None
     if replica is None and cluster is None and (follow or not repair):
@@ -107,40 +106,33 @@ def sync(
             "--fresh and --without require --cluster and cannot be used with --from, which only reads files"
         )
     cosigners = [_witness(key, url) for key, url in witnesses]
-    _write_metrics(metrics, None)  # so that an alert fires if no sync ever succeeds
-    at_least = 0
-    if cluster is None or is_offline:
-        origin = Origin.offline(archive, cluster, replica, warn)
-    else:
+    if cluster is not None and not is_offline:
         current_hints().cluster = cluster.parent if cluster.is_file() else cluster
-        origin = Origin.cluster(cluster, identity, without)
-        at_least = drive_to_checkpoint(cluster, identity, timeout) if fresh else 0
-    tell = _Follower(archive, metrics).tell if follow else None
     with showing_progress() as progress:
-        synced = sync_archive(
+        synced = sync_journal(
             archive,
-            origin,
-            at_least=at_least,
+            cluster=cluster,
+            identity=identity,
+            replica=replica,
+            without=without,
+            fresh=fresh,
+            timeout_s=timeout,
             repair=repair,
             witnesses=cosigners,
-            follow=tell,
+            metrics=metrics,
+            follow=_Follower(archive).tell if follow else None,
             progress=progress,
             report=warn,
         )
-    if follow:
+    if follow or synced.coverage is None:
         return ExitCode.OK
-    _write_metrics(metrics, synced)
-    if synced.failures:
-        warn(f"warning: {synced.failures}")
-    if synced.coverage is None:
-        raise BftError(_why_empty(archive, cluster, replica))
     if repair:
         click.echo(f"damaged segments that were replaced: {synced.healed}; the public files were rewritten")
     click.echo(f"added {synced.added} batches; {archive} has {_extent(synced.coverage)}")
     if replica is not None or cluster is not None:
         _note_age(synced.coverage, synced.signed)
     code = _report_gaps(synced.coverage, "a replica that is down, or its directory with --from, may still have them")
-    if problems := _problems(synced):
+    if problems := synced.problems:
         for problem in problems[:-1]:
             warn(f"warning: {problem}")
         raise problems[-1]
@@ -168,25 +160,6 @@ def _witness_key(text: str) -> "NoteKey":
         raise click.BadParameter(str(error), param_hint="--witness") from error
 
 
-def _write_metrics(path: Path | None, synced: "Synced | None") -> None:
-    from bft.ops.journal.metrics import metrics_of
-    from bft.ops.metrics_file import write_metrics
-
-    if path is not None:
-        write_metrics(path, metrics_of(synced), replace=synced is not None)
-
-
-def _why_empty(archive: Path, cluster: Path | None, replica: Path | None) -> str:
-    if replica is not None:
-        return f"{replica} has no signed journal yet, or does not keep one: try again later, or sync from the cluster"
-    if cluster is None:
-        return f"{archive} has no signed checkpoint that proves a segment: repair it with --cluster or --from"
-    return (
-        "the replicas have not signed a checkpoint of the journal yet: they do so within a minute of the first write, "
-        "or immediately if you pass --fresh"
-    )
-
-
 def _note_age(coverage: "ArchiveExtent", signed: int) -> None:
     if signed < coverage.checkpoint.size:
         warn(f"note: the archive is ahead of this source, whose signed journal has {signed} batches")
@@ -194,29 +167,19 @@ def _note_age(coverage: "ArchiveExtent", signed: int) -> None:
         warn("note: that is the latest signed checkpoint; to get any later batches, sync from the cluster with --fresh")
 
 
-def _problems(synced: "Synced") -> list[BftError]:
-    """Return the problems that did not stop the sync, with the most serious one last."""
-    problems = sorted(synced.not_cosigned, key=lambda error: error.exit_code)
-    if synced.trouble:
-        problems.append(VerificationFailed(f"{synced.trouble}: run `bft journal sync DIR --repair` to fix it"))
-    return problems
-
-
 class _Follower:
     """Prints the progress of `sync --follow`: one line for each change, and each gap or problem only once."""
 
-    def __init__(self, archive: Path, metrics: Path | None) -> None:
+    def __init__(self, archive: Path) -> None:
         from bft.common.net.log_output import protect_output
 
         protect_output()  # blocking on a slow reader of the output would let the archive fall behind
         self._archive = archive
-        self._metrics = metrics
         self._line = ""
         self._gaps: object = []
         self._problems: list[str] = []
 
     def tell(self, synced: "Synced") -> None:
-        _write_metrics(self._metrics, synced)
         if synced.coverage is None:
             self._say("waiting for the first signed checkpoint of the journal")
             return
@@ -224,7 +187,7 @@ class _Follower:
         if synced.coverage.gaps != self._gaps:
             self._gaps = synced.coverage.gaps
             _report_gaps(synced.coverage, "the replicas are asked for them every minute")
-        problems = list(map(str, _problems(synced)))
+        problems = list(map(str, synced.problems))
         for problem in problems:
             if problem not in self._problems:
                 warn(f"warning: {problem}")

@@ -39,11 +39,12 @@ def until_all_take_part(shop: ProcessCluster) -> None:
 
 
 def audited(shop: ProcessCluster, tmp_path: Path, code: int = 0) -> str:
-    """The verdict of a replay with the releases that the journal contains."""
+    """The verdict of a replay with the releases that the journal contains, and with the overrides that it lists."""
     archive, at = tmp_path / "archive", ("--cluster", shop.directory)
     shop.bft("journal", "sync", archive, "--fresh", *at)
-    shop.bft("journal", "releases", archive, "--out", tmp_path / "releases", *at)
-    return shop.bft("journal", "replay", archive, "--releases", tmp_path / "releases", *at, code=code)
+    listed = shop.bft("journal", "releases", archive, "--out", tmp_path / "releases", *at)
+    named = [f"--code={each}" for each in re.findall(r"--code (\S+)", listed)]
+    return shop.bft("journal", "replay", archive, "--releases", tmp_path / "releases", *named, *at, code=code)
 
 
 @pytest.mark.slow

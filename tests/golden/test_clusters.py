@@ -9,11 +9,10 @@ from unittest.mock import patch
 import pytest
 
 from bft import ApplicationError, kv, sync
-from bft.common.proofs.epochs import load_epochs
 from bft.ops.founding.new_cluster import Terms
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from bft.ops.restore.backup import open_backups, restore_alone
+from bft.ops.restore.restoring import Sources, restore_alone
 from bft.protocol.parameters import Parameters
 from bft.replica.storage.recent_results import RecentResults
 from tests.e2e.harness import ProcessCluster
@@ -82,8 +81,8 @@ def test_the_journal_from_each_release_still_replays(release: Path, tmp_path: Pa
 @pytest.mark.e2e
 def test_a_backup_from_each_release_can_still_be_restored(release: Path, tmp_path: Path) -> None:
     old, new = unpack(release / "key-value.tar.xz", tmp_path / "old"), ProcessCluster(tmp_path / "new", 1)
-    with open_backups([old.directory / "state.backup"], load_epochs(old.directory)) as backup:
-        restore_alone(backup, new.directory, MemberPlan(replicas=1, base_port=free_base_port(1)), Terms())
+    sources = Sources(old.directory, [old.directory / "state.backup"])
+    restore_alone(sources, new.directory, MemberPlan(base_port=free_base_port(1)), Terms(), replicas=1)
     new.up("--timeout", str(WAIT_S))
     with sync.connect(new.directory, timeout=WAIT_S) as client:
         client.put(b"order/3", b"today")

@@ -1,46 +1,85 @@
 """Chooses the code with which a restore, a replay or a trial executes each batch, and reports whether it was approved.
 
-A batch runs the release in force in the state before it, or the override that f + 1 replicas have declared.  The
-release is found on this machine by its digest.  It is never taken from an archive or a backup, and other code never
-stands in for it unless the operator asks for that.
+A batch runs the release in force in the state before it, unless the operator names other code.  The release is found
+on this machine by its digest.  It is never taken from an archive or a backup.
 
-Older histories say less.  Under version 3 of execution, replicas of bft 0.3 ran an approved successor as soon as they
-restarted with it, beginning at their last checkpoint.
+A replica's statement that it ran other code may be a lie, or may have been ordered again by a faulty replica.  So a
+statement never chooses the code.  It can only stop the execution, until the operator names the code.
 """
 
-from collections.abc import Sequence
+import re
+from collections.abc import Collection, Sequence
 from enum import StrEnum
 from functools import cache, partial
+from operator import attrgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from bft.common.config import ClusterConfig
+from bft.common.config.cluster import KEY_VALUE
 from bft.common.releases.kept import find_by_digest
 from bft.common.releases.release import Release
 from bft.common.releases.search_path import RELEASE_PATH
-from bft.errors import ServiceError
-from bft.ops.journal.releases import Claim, ReleaseHistory, StatedReleases
+from bft.errors import InvalidArgument, ServiceError
+from bft.execution.governance.versions import is_code_digest
+from bft.ops.journal.releases import ReleaseHistory, StatedReleases, Statement
 from bft.ops.releases import installed_release
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
 
+_NAMED: Final = re.compile(r"(?P<code>\w+)@(?:(?P<cluster>.+):)?(?P<first>[1-9][0-9]{0,18})")
+_CANDIDATES_MAX: Final = 8
 
-class EarlyStart(NamedTuple):
-    """A successor that executed the batches after the checkpoint `since`, although it was not in force yet."""
 
-    code: str
-    since: Seq
+class NamedCode(NamedTuple):
+    """The operator's word that a release executed the batches from `first` on.
+
+    It holds until the next batch that the operator names, or until another release takes effect.
+    """
+
+    code: str  #: the release's digest
+    first: Seq
+    cluster: str = ""  #: the short id of an earlier cluster, in a replay through a restore
+
+    @classmethod
+    def parse(cls, text: str) -> "NamedCode":
+        """Parse `DIGEST@BATCH` or `DIGEST@CLUSTER:BATCH`.  Raises ValueError."""
+        found = _NAMED.fullmatch(text)
+        if found is None or not is_code_digest(found["code"]):
+            raise ValueError(
+                f"expected DIGEST@BATCH, with all 40 digits of a release and a batch from 1 on, got {text!r}"
+            )
+        return cls(found["code"], int(found["first"]), found["cluster"] or "")
+
+    @property
+    def option(self) -> str:
+        batch = f"{self.cluster}:{self.first}" if self.cluster else self.first
+        return f"--code {self.code}@{batch}"
 
 
 class Code(NamedTuple):
-    """Where the code of a user-defined service is, and what the caller knows beyond the history."""
+    """Where the code of a user-defined service is, and what the operator knows about which code ran."""
 
     service: str = ""  #: an installed service to try instead of the cluster's own
     folders: Sequence[Path] = ()  #: searched for releases, in addition to BFT_RELEASE_PATH and the installed code
-    override: bool = False  #: the installed release replaces the last release in force
-    early_starts: Sequence[EarlyStart] = ()  #: a later entry takes precedence
-    followed_overrides: Sequence[str] = ()  #: a restore may keep the results of these unapproved releases
-    ignored_overrides: Sequence[str] = ()  #: the replicas did not run these releases, whatever their statements say
+    named: Sequence[NamedCode] = ()
+
+    def require_clusters(self, earlier: Collection[str] = ()) -> None:
+        """Raise InvalidArgument if code is named for a cluster other than the last one and those in `earlier`."""
+        for each in self.named:
+            if each.cluster and each.cluster not in earlier:
+                raise InvalidArgument(
+                    f"{each.option} names a cluster that is not replayed with --earlier; pass DIGEST@BATCH"
+                )
+
+
+class CodeInDoubt(ServiceError):
+    """The operator has to name the code of batch `seq`, which was not executed."""
+
+    def __init__(self, text: str, seq: Seq, statements: Sequence[Statement]) -> None:
+        super().__init__(text)
+        self.seq = seq
+        self.statements = statements  # about all batches after the checkpoint, each replica's in their order
 
 
 class Standing(StrEnum):
@@ -51,7 +90,6 @@ class Standing(StrEnum):
     CORRECTION = "an override that was approved afterwards"
     OVERRIDE = "an override that was not approved"
     UNAPPROVED = "never approved"
-    UNBOUND = "no release was in force"
 
 
 class ReleasePeriod(NamedTuple):
@@ -59,57 +97,86 @@ class ReleasePeriod(NamedTuple):
 
     first: Seq
     last: Seq
-    in_force: str  #: "" if no release was set at founding or by an upgrade
+    in_force: str  #: "" if the state names none
     code: str
     standing: Standing
 
     def describe(self) -> str:
         batches = f"batches {self.first} to {self.last}: executed by the code {self.code}"
+        in_force = self.in_force or "none"
         match self.standing:
             case Standing.IN_FORCE:
                 return f"{batches}, which is the approved release"
-            case Standing.UNBOUND:
-                return f"{batches}; the members had not approved any release"
             case Standing.APPROVED:
-                return f"{batches}, which the members approved, but the release in force was {self.in_force}"
+                return f"{batches}, which the members approved, but the release in force was {in_force}"
             case Standing.CORRECTION:
-                return f"{batches}, with which operators overrode {self.in_force}; the members approved it afterwards"
+                return f"{batches}, with which operators overrode {in_force}; the members approved it afterwards"
             case Standing.OVERRIDE:
-                return (
-                    f"{batches}, with which operators overrode {self.in_force}, and the members have NOT APPROVED that"
-                )
-        return f"{batches}, which was NEVER APPROVED; the approved release was {self.in_force}"
+                return f"{batches}, with which operators overrode {in_force}, and the members have NOT APPROVED that"
+        return f"{batches}, which was NEVER APPROVED; the approved release was {in_force}"
 
 
 class ReleaseChoice:
-    """Chooses the code for consecutive batches of one cluster."""
+    """Chooses the code for the consecutive batches after `checkpoint`, whose state says `initial`.
 
-    def __init__(self, config: ClusterConfig, code: Code, history: ReleaseHistory) -> None:
+    More than f replicas must state other code to raise a doubt, so that faulty ones cannot make a check fail.  A
+    restore cannot be undone, so it `is_wary`: one statement is enough there, until the operator has named some code.
+    `cluster` selects the entries of `code.named`.  Raises InvalidArgument if they cannot apply.
+    """
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        code: Code,
+        history: ReleaseHistory,
+        checkpoint: Seq,
+        initial: StatedReleases,
+        *,
+        is_wary: bool = False,
+        cluster: str = "",
+    ) -> None:
         self.service: Final = code.service or config.service
         self.find: Final = cache(partial(find_by_digest, self.service, folders=code.folders))
         self.periods: Final[list[ReleasePeriod]] = []
-        self._code: Final = code
+        self._has_releases: Final = config.service != KEY_VALUE and not code.service
+        self._instead: Final = installed_release(code.service) if code.service else None
         self._history: Final = history
-        self._interval: Final = config.parameters.checkpoint_interval
-        self._installed: Final = installed_release(self.service)
-        # A backup records no results that could reveal an early start.  But the quorum that announced a successor had
-        # executed with it at least since the checkpoint before.
-        announced = [EarlyStart(each.code, self._checkpoint_before(each.seq)) for each in history.switches]
-        self._early_starts: Final = [*announced, *code.early_starts]
-        self._could_start_until: Final[dict[str, Seq]] = {}  # by successor
-        self._initial: tuple[Seq, StatedReleases] | None = None  # the first batch, and the state before it
+        self._statements: Final = history.statements_after(checkpoint, initial, config)
+        self._is_wary: Final = is_wary
+        self._cluster: Final = cluster
+        self._named: Final = sorted({each for each in code.named if each.cluster == cluster}, key=attrgetter("first"))
+        self._validate_named(checkpoint)
+
+    def _validate_named(self, checkpoint: Seq) -> None:
+        previous = None
+        for each in self._named:
+            if not self._has_releases:
+                raise InvalidArgument("--code applies neither to the built-in service nor with --service; omit it")
+            if each.first <= checkpoint:  # a checkpoint may not show whether another release took effect in between
+                raise InvalidArgument(
+                    f"{each.option} names a batch before the first one to execute; if that release still ran then, "
+                    f"pass {each._replace(first=checkpoint + 1).option} instead, and otherwise omit it"
+                )
+            if previous is not None and previous.first == each.first:
+                raise InvalidArgument(f"{previous.option} and {each.option} name the same batch; pass only one of them")
+            previous = each
 
     def release_for(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> Release | None:
-        """Return the release for batch `seq`.  Raises ServiceError if it is not on this machine.
+        """Return the release for batch `seq`.  Raises CodeInDoubt, or ServiceError if it is not on this machine.
 
-        None leaves it to Python's import, because the service is built in, or is neither installed nor named by digest.
+        None leaves it to Python's import, because the service is built in, or `Code.service` is not installed.
         """
-        if self._code.service or self._is_replaced(seq, stated):
-            return self._installed
-        if not stated.is_bound:
-            return self._likeliest(seq)
-        digest = self.override_for(seq, stated, config) or self._early_successor(seq, stated) or stated.in_force
-        return self.require(digest, f"batch {seq}")
+        if not self._has_releases:
+            return self._instead
+        if self._is_in_doubt(seq, stated, config):
+            text = f"cannot tell which code executed batch {seq}; {self.advice(seq, stated)}"
+            raise CodeInDoubt(text, seq, self._statements)
+        return self.require(self.digest_for(seq, stated), f"batch {seq}")
+
+    def digest_for(self, seq: Seq, stated: StatedReleases) -> str:
+        """Return the digest of the release that the operator has named for the next batch, or of the one in force."""
+        named = self._named_for(seq, stated)
+        return stated.in_force if named is None else named.code
 
     def require(self, digest: str, needed_by: str) -> Release:
         """Return the release with this digest.  Raises ServiceError if it is not on this machine."""
@@ -122,87 +189,70 @@ class ReleaseChoice:
             )
         return release
 
-    def override_for(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> str:
-        """Return the digest of the release with which f + 1 replicas overrode the one in force, or ""."""
-        by_code: dict[str, list[Claim]] = {}
-        for key, claim in self._claims_for(seq, stated).items():
-            if key in config.replica_keys and claim.override.code not in self._code.ignored_overrides:
-                by_code.setdefault(claim.override.code, []).append(claim)
+    def _named_for(self, seq: Seq, stated: StatedReleases) -> NamedCode | None:
+        begun = [each for each in self._named if each.first <= seq]
+        if not begun:
+            return None
+        named = begun[-1]
+        has_ended = any(each.last >= named.first and each.in_force != stated.in_force for each in self.periods)
+        return None if has_ended else named
+
+    # --- doubts
+
+    def _is_in_doubt(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> bool:
+        """Return whether replicas state other code for the batch, in statements that the operator has not answered.
+
+        Naming the code of a batch answers all statements that begin there or earlier.
+        """
+        named = self._named_for(seq, stated)
+        chosen = self.digest_for(seq, stated)
+        answered = 0 if named is None else named.first
+        stating: dict[str, set[bytes]] = {}
+        for each in self._statements:
+            is_open = answered < each.first <= seq and each.reaches(seq, stated)
+            if is_open and each.code != chosen and each.key in config.replica_keys:
+                stating.setdefault(each.code, set()).add(each.key)
+        if self._is_wary and named is None and (stating or stated.early_successors):
+            return True
         weak = Quorums.of(len(config.replicas)).weak
-        # Later statements count only if they stood at the same time.  Otherwise a faulty replica could rewrite old
-        # batches by joining an override that a single operator gave up long ago.
-        joint = {each.code for each in self._history.corrections if each.since < seq}
-        ranked = []
-        for code, claims in by_code.items():
-            if len(claims) >= weak and (code in joint or sum([each.stated_at < seq for each in claims]) >= weak):
-                dates = sorted([each.date for each in claims])
-                ranked.append((dates[-weak], code != stated.in_force, code))
-        # The most recent decision wins.  It is dated by its last f + 1 statements, so faulty replicas cannot renew it.
-        _, is_override, code = max(ranked, default=(0, False, ""))
-        return code if is_override else ""
+        return not chosen or any(len(keys) >= weak for keys in stating.values())
 
-    def _claims_for(self, seq: Seq, stated: StatedReleases) -> dict[bytes, Claim]:
-        """Return each replica's last statement about the code of batch `seq`, which may be in a later batch."""
-        found = self._history.claims_about(seq)
-        if stated.rules.orders_statements:
-            claims = stated.claims
-            for key, claim in found:
-                is_recorded = claim.stated_at == stated.declared_at.get(key)
-                if is_recorded or (claim.stated_at >= seq and stated.precedes(key, claim.override)):
-                    claims[key] = claim
-            return claims
-        # These versions also record repeated statements, so the state is used only for the time before the first batch.
-        first, initial = self._initial or (seq, stated)
-        switched_at = self._last_switch(stated)
-        claims = {} if switched_at else initial.claims
-        for key, claim in found:
-            # An override of bft 0.3 began at the replica's checkpoint, even if a switch followed that.
-            began = claim.override.since if stated.rules.switches_code else claim.stated_at - 1
-            if claim.stated_at >= first and began >= switched_at:
-                claims[key] = claim
-        return claims
+    def advice(self, seq: Seq, stated: StatedReleases) -> str:
+        """Tell the operator how to name the code of batch `seq` and of later ones."""
+        if not self._has_releases:
+            return "omit --service to run the approved releases"
+        candidates = "; ".join(self._candidates(seq, stated))
+        return (
+            f"ask the replicas' operators, and pass --code for each release that ran; the candidates are {candidates}"
+        )
 
-    def _last_switch(self, stated: StatedReleases) -> Seq:
-        """Return the last executed batch under another release, or 0 if there was none."""
-        return next((each.last for each in reversed(self.periods) if each.in_force != stated.in_force), 0)
-
-    def _is_replaced(self, seq: Seq, stated: StatedReleases) -> bool:
-        """Return whether `Code.override` covers the batch.  Earlier releases still execute their own batches."""
-        last_switch = self._history.switches[-1:]
-        return self._code.override and all(seq > each.seq or stated.in_force == each.code for each in last_switch)
-
-    def _likeliest(self, seq: Seq) -> Release | None:
-        """Without a binding, prefer the code that a later upgrade names."""
-        later = [code for code, approved_at in self._history.approved_at.items() if approved_at >= seq]
-        return next(filter(None, map(self.find, later)), self._installed)
-
-    # --- successors that ran before they were in force
-
-    def _early_successor(self, seq: Seq, stated: StatedReleases) -> str:
-        if stated.rules.switches_code:
-            return ""
-        started = [each.code for each in self._early_starts if each.since < seq and each.code in stated.pending]
-        return started[-1] if started else ""
-
-    def possible_early_starts(self, seq: Seq) -> list[EarlyStart]:
-        """Return the early starts that could explain a difference in batch `seq`, as far as their code is here."""
-        since = self._checkpoint_before(seq)
-        possible = [code for code, until in self._could_start_until.items() if until > since]
-        return [EarlyStart(code, since) for code in possible if not self._code.service and self.find(code)]
-
-    def _checkpoint_before(self, seq: Seq) -> Seq:
-        return (seq - 1) // self._interval * self._interval
+    def _candidates(self, seq: Seq, stated: StatedReleases) -> list[str]:
+        """Describe the options that may name the code of batch `seq` and of later ones, with the reason for each."""
+        stating: dict[NamedCode, set[int]] = {}
+        for each in self._statements:
+            if each.reaches(seq, stated):
+                stating.setdefault(NamedCode(each.code, max(each.first, seq), self._cluster), set()).add(each.replica)
+        # A faulty replica can make any number of statements, which must not displace those that others share.
+        likeliest = sorted(stating, key=lambda each: (-len(stating[each]), each.first))[:_CANDIDATES_MAX]
+        reasons = {each: stated_by(stating[each]) for each in likeliest}
+        for code in stated.early_successors:
+            if all(each.code != code for each in likeliest):
+                reasons[NamedCode(code, seq, self._cluster)] = "an approved successor, which may have run early"
+        chosen = self.digest_for(seq, stated)
+        if chosen:
+            reason = "the release in force" if chosen == stated.in_force else "named for the batch before"
+            reasons.setdefault(NamedCode(chosen, seq, self._cluster), reason)
+        else:
+            reasons[NamedCode("DIGEST", seq, self._cluster)] = "no release is in force; `bft release` prints a digest"
+        return [f"{each.option} ({reasons[each]})" for each in sorted(reasons, key=attrgetter("first"))]
 
     # --- what was executed
 
-    def note(self, seq: Seq, stated: StatedReleases, config: ClusterConfig, release: Release) -> None:
+    def note(self, seq: Seq, stated: StatedReleases, release: Release) -> None:
         """Record which code executes a batch."""
-        self._initial = self._initial or (seq, stated)
         self.note_approvals(stated)
-        if not stated.rules.switches_code:
-            self._could_start_until.update(dict.fromkeys(stated.pending, seq))
         code = release.digest
-        standing = self._standing(seq, stated, config, release)
+        standing = self._standing(seq, stated, code)
         last = self.periods[-1] if self.periods else None
         if last is not None and (last.in_force, last.code, last.standing) == (stated.in_force, code, standing):
             self.periods[-1] = last._replace(last=seq)
@@ -210,45 +260,23 @@ class ReleaseChoice:
             self.periods.append(ReleasePeriod(seq, seq, stated.in_force, code, standing))
 
     def note_approvals(self, stated: StatedReleases) -> None:
-        """Mark the earlier overrides that this state approves.  The replicas' statements do not prove an approval."""
-        self._require_announced_switch(stated)
+        """Mark the earlier overrides that this state approves."""
         for index, period in enumerate(self.periods):
             if period.standing is Standing.OVERRIDE and period.code in (stated.in_force, *stated.pending):
                 self.periods[index] = period._replace(standing=Standing.CORRECTION)
 
-    def _require_announced_switch(self, stated: StatedReleases) -> None:
-        """`Code.override` begins at the last announced switch, but the announcements may have expired or been void."""
-        if not (self._code.override and self._history.switches and self.periods):
-            return
-        switch = self._history.switches[-1]
-        if self.periods[-1].last == switch.seq and stated.in_force != switch.code:
-            raise ServiceError(
-                f"cannot tell which batches --override covers, because the switch that batch {switch.seq} announces "
-                f"did not happen; omit the option if the replicas have declared their override, or pass --until "
-                f"{switch.seq - 1}"
-            )
-
-    def require_consent(self) -> None:
-        """Raise ServiceError if a batch ran an override that neither the members nor the caller have accepted."""
-        accepted = set(self._code.followed_overrides)
-        if self._code.override and self._installed is not None:
-            accepted.add(self._installed.digest)
-        for period in self.periods:
-            if period.standing is Standing.OVERRIDE and period.code not in accepted:
-                raise ServiceError(
-                    f"nothing was restored: replicas state that an unapproved release executed batches {period.first} "
-                    f"to {period.last}; if their operators confirm that, pass --follow-override {period.code}, and "
-                    f"otherwise --ignore-override {period.code}"
-                )
-
-    def _standing(self, seq: Seq, stated: StatedReleases, config: ClusterConfig, release: Release) -> Standing:
+    def _standing(self, seq: Seq, stated: StatedReleases, code: str) -> Standing:
         history = self._history
-        code = release.digest
-        if not stated.in_force:
-            return Standing.UNBOUND
         if stated.in_force == code:
             return Standing.IN_FORCE
-        if code == self.override_for(seq, stated, config) or self._is_replaced(seq, stated):
+        is_override = self._has_releases and stated.in_force and code not in stated.early_successors
+        if is_override:
             is_approved = code in stated.pending or history.last_approved_at.get(code, 0) >= seq
             return Standing.CORRECTION if is_approved else Standing.OVERRIDE
         return Standing.APPROVED if code in history.approved_at or code in stated.pending else Standing.UNAPPROVED
+
+
+def stated_by(replicas: Collection[int]) -> str:
+    """Say which replicas have made a statement."""
+    numbers = ", ".join(map(str, sorted(replicas)))
+    return f"stated by replicas {numbers}" if len(replicas) > 1 else f"stated only by replica {numbers}"

@@ -6,13 +6,11 @@ entry.  The journal records are only used to explain what differs.
 """
 
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from datetime import datetime
-from functools import partial
 from itertools import zip_longest
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from bft.common.codec import MessageType, encode_body
 from bft.common.config import ClusterConfig
@@ -33,11 +31,9 @@ from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import describe, event_line, operation_lines
 from bft.ops.journal.reexecution import Reexecution
-from bft.ops.journal.release_choice import Code, EarlyStart, ReleaseChoice, ReleasePeriod
+from bft.ops.journal.release_choice import Code, ReleaseChoice, ReleasePeriod
 from bft.ops.journal.releases import ReleaseHistory, StatedReleases, history_of
 from bft.ops.journal.restored_state import first_difference
-from bft.ops.journal.selection import Moment, last_before
-from bft.ops.progress import ignore
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Seq
 from bft.replica.storage import backup as backups
 from bft.replica.storage.backup import StoredBatch
@@ -45,8 +41,6 @@ from bft.replica.storage.block_file import scratch_blocks
 from bft_crypto.verifier import verify
 
 _KEY_SHOWN: Final = 120  # bytes
-
-T = TypeVar("T")
 
 
 class JournalDiffers(BftError):
@@ -57,11 +51,10 @@ class JournalDiffers(BftError):
 
     exit_code = ExitCode.DIVERGED
 
-    def __init__(self, text: str, seq: Seq, details: list[str], early_starts: Sequence[EarlyStart] = ()) -> None:
+    def __init__(self, text: str, seq: Seq, details: list[str]) -> None:
         super().__init__(text)
         self.seq = seq
         self.details = details  #: human-readable lines, already escaped
-        self.early_starts = early_starts  # each of them might explain the difference
 
 
 class MissingBatches(BftError):
@@ -90,71 +83,25 @@ class Replayed(NamedTuple):
     archived: Seq = 0  #: the archive's last batch
 
 
-def replay_archive(
-    archive: Archive,
-    *,
-    backup: Path | None = None,
-    genesis: Path | None = None,
-    service: str = "",
-    releases: Path | None = None,
-    kept: Sequence[Path] = (),
-    until: Moment | None = None,
-    compare: Path | None = None,
-    progress: Callable[[int, int], None] = ignore,
-) -> Replayed:
-    """Execute the archive from the beginning, or from the checkpoint in `backup`, keeping the state in TMPDIR.
-
-    Each batch is executed with its release, which must be installed, on BFT_RELEASE_PATH, or in one of the folders
-    `releases` and `kept`.  If `compare` is given, the state must match that backup at its checkpoint.
-    `progress` is called with the number of batches done and the total.  Raises JournalDiffers or another BftError.
-    """
-    last = last_before(archive, until) if isinstance(until, datetime) else until
-    last = archive.size if last is None else min(last, archive.size)
-
-    def attempt(code: Code) -> Replayed:
-        with replaying(archive, backup, genesis, code, progress) as replay:
-            if last <= replay.run.first:
-                raise InvalidArgument(
-                    f"nothing to replay: the replay would start after batch {replay.run.first}, but the archive or "
-                    f"--until ends with batch {last}"
-                )
-            replay.require_batches(last)
-            if compare is not None:
-                replay.compare_with(compare, last)
-            replay.advance(last, last)
-            return replay.result()
-
-    return trying_early_starts(attempt, Code(service, kept if releases is None else [releases, *kept]))
-
-
-def trying_early_starts(attempt: Callable[[Code], T], code: Code) -> T:
-    """Call `attempt`, and repeat it as long as a successor that ran early could explain a difference.
-
-    Before version 4 of execution an approved successor was allowed to execute, and only the results show that it did.
-    """
-    furthest: JournalDiffers | None = None
-    while True:
-        try:
-            return attempt(code)
-        except JournalDiffers as error:
-            if furthest is None or error.seq > furthest.seq:
-                furthest = error
-        untried = [each for each in furthest.early_starts if each not in code.early_starts]
-        if not untried:
-            raise furthest
-        code = code._replace(early_starts=[*code.early_starts, untried[-1]])
-
-
 @contextmanager
 def replaying(
-    archive: Archive, backup: Path | None, genesis: Path | None, code: Code, progress: Callable[[int, int], None]
+    archive: Archive,
+    backup: Path | None,
+    genesis: Path | None,
+    code: Code,
+    progress: Callable[[int, int], None],
+    cluster: str = "",
 ) -> Iterator["Replay"]:
-    """Set up a replay that has not executed anything yet, keeping its state in TMPDIR.  Raises BftError."""
+    """Set up a replay that has not executed anything yet, keeping its state in TMPDIR.  Raises BftError.
+
+    `cluster` selects the entries of `code.named`.
+    """
     with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
         first, base = _beginning(archive, blocks, backup, genesis)
-        config = archive.epochs.current
+        config = archive.epochs.config_at(first + 1)
         history = ReleaseHistory() if config.service == KEY_VALUE else history_of(archive)
-        with closing(Reexecution(archive.epochs, blocks, base, first, ReleaseChoice(config, code, history))) as run:
+        choice = ReleaseChoice(config, code, history, first, StatedReleases.read(base, config), cluster=cluster)
+        with closing(Reexecution(archive.epochs, blocks, base, first, choice)) as run:
             yield Replay(archive, run, backup or genesis, progress)
 
 
@@ -240,10 +187,10 @@ class Replay:
         details = [f"the first difference is under the key {key[:_KEY_SHOWN]!r} of the state's tree"] if key else []
         if self._compared > run.first:
             details.append(f"the states were equal at checkpoint {self._compared}")
-        details += _about_code(run, run.reached.stated)
-        text = f"{what} does not follow from the journal up to batch {run.seq}"
         first = min(self._compared + 1, run.seq)
-        return JournalDiffers(text, first, details, run.choice.possible_early_starts(first))
+        details += _about_code(run, run.reached.stated, first)
+        text = f"{what} does not follow from the journal up to batch {run.seq}"
+        return JournalDiffers(text, first, details)
 
     def result(self) -> Replayed:
         run = self.run
@@ -333,19 +280,22 @@ def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
         raise JournalDiffers(text, entry.seq, [])
     if forged := list(_forgeries(recorded.batch, config, recorded)):
         raise JournalDiffers(f"the replicas executed a forgery in {where}", entry.seq, forged)
-    about_code = partial(_about_code, run, run.reached.stated)
+    stated = run.reached.stated
     leaf = run.execute(recorded.batch)
     if leaf != entry.encode():
         recomputed = run.last_batch()
         if entry.state != recomputed.entry.state and recomputed.entry.state and entry.seq > run.first + 1:
             roots = entry.state, recomputed.entry.state
-            raise _state_differs(run, entry.seq - 1, roots, about_code())
-        details = [*_first_difference(recorded, recomputed, config), *_about_bug(run), *about_code()]
-        early_starts = run.choice.possible_early_starts(entry.seq)
-        raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details, early_starts)
+            raise _state_differs(run, entry.seq - 1, roots, stated)
+        details = [
+            *_first_difference(recorded, recomputed, config),
+            *_about_bug(run),
+            *_about_code(run, stated, entry.seq),
+        ]
+        raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details)
     if run.misses_certified_state:
         certified = run.epochs.config_at(run.seq + 1).parameters.begins.root
-        raise _state_differs(run, run.seq, (certified, run.reached.root or b""), about_code())
+        raise _state_differs(run, run.seq, (certified, run.reached.root or b""), stated)
 
 
 def load_signed(stored: StoredBatch) -> Batch:
@@ -377,16 +327,16 @@ def _forgeries(batch: Batch, config: ClusterConfig, recorded: JournalBatch | Non
             yield f"the evidence against replica {evidence.accused} is invalid: {error}"
 
 
-def _state_differs(run: Reexecution, seq: Seq, roots: tuple[bytes, bytes], about_code: list[str]) -> JournalDiffers:
+def _state_differs(run: Reexecution, seq: Seq, roots: tuple[bytes, bytes], stated: StatedReleases) -> JournalDiffers:
     first = max(run.first, seq - run.config.parameters.checkpoint_interval) + 1
     details = [
         f"recorded    root {roots[0].hex() or 'none'}",
         f"recomputed  root {roots[1].hex() or 'none'}",
         f"all results and events are equal; `bft journal show --since {first} --until {seq}` lists the operations",
-        *about_code,
+        *_about_code(run, stated, first),
     ]
     text = f"the replay differs from the journal in the state, which diverged in the batches {first} to {seq}"
-    return JournalDiffers(text, min(first, run.seq), details, run.choice.possible_early_starts(first))
+    return JournalDiffers(text, min(first, run.seq), details)
 
 
 def _first_difference(recorded: JournalBatch, recomputed: JournalBatch, config: ClusterConfig) -> list[str]:
@@ -452,8 +402,8 @@ def _about_bug(run: Reexecution) -> list[str]:
     return [plain(f"in this batch the service raised {bug}")] if bug else []
 
 
-def _about_code(run: Reexecution, stated: StatedReleases) -> list[str]:
-    """List the possible causes of a difference in a batch that was executed under `stated`.
+def _about_code(run: Reexecution, stated: StatedReleases, seq: Seq) -> list[str]:
+    """List the possible causes of a difference that began in batch `seq`, under `stated`.
 
     Only the built-in service is known to give the same results on every machine, so only then are faulty replicas the
     sole explanation.
@@ -461,24 +411,16 @@ def _about_code(run: Reexecution, stated: StatedReleases) -> list[str]:
     runtime = runtime_of(run.release)
     if runtime is None:
         return ["the replay ran the built-in service, so more than f replicas were faulty"]
-    in_force = stated.in_force
     ran = f"the replay ran {run.choice.service}, the code {runtime.code} on {runtime.python}"
-    causes = []
-    if not in_force:
-        ran += "; the members had not approved any release"
-        causes.append("the replicas ran different code")
-    elif in_force == runtime.code:
+    if stated.in_force == runtime.code:
         ran += ", which is the approved release"
     else:
-        ran += f", but the members had approved {in_force}"
-        causes.append(
-            "the replay ran different code: extract the approved releases with `bft journal releases` and pass "
-            "--releases"
-        )
-    if not run.reached.stated.rules.switches_code:
-        missing = [code for code in stated.pending if run.choice.find(code) is None]
-        causes += [f"the replicas already ran the approved successor {code}: add it to --releases" for code in missing]
-    causes += [
+        ran += f", but the approved release was {stated.in_force or 'none'}"
+    # A replica that restarts with other code executes with it from its last checkpoint on.
+    interval = run.config.parameters.checkpoint_interval
+    restarted_at = max(run.first, (seq - 1) // interval * interval) + 1
+    causes = [
+        f"the replicas ran other code: {run.choice.advice(restarted_at, stated)}",
         "this machine has a different Python, or different versions of the service's libraries, than the replicas had",
         "the service is not deterministic",
         "if none of these applies, more than f replicas were faulty",

@@ -10,6 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from prometheus_client.core import GaugeMetricFamily, Metric
+
 from bft.client import NotAuthorised
 from bft.client.admin import POLL_S, JournalReader, NotServed, ProvenHead
 from bft.client.lies import CLUSTER, LIES, LieKind
@@ -24,6 +26,7 @@ from bft.ops.journal.archive.repair import ArchiveRepair
 from bft.ops.journal.archive.writer import ArchiveWriter
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.witnesses import Witness, WitnessClient
+from bft.ops.metrics_file import write_metrics
 from bft.ops.progress import Report, ignore
 from bft.protocol.messages import Seq
 from bft.replica.storage import files
@@ -49,10 +52,100 @@ class Synced(NamedTuple):
     not_cosigned: tuple[BftError, ...] = ()  # why a witness has not cosigned the public checkpoint
     trouble: str = ""  # damage that did not stop the sync
 
+    @property
+    def problems(self) -> list[BftError]:
+        """The problems that did not stop the sync, with the most serious one last."""
+        problems = sorted(self.not_cosigned, key=lambda error: error.exit_code)
+        if self.trouble:
+            problems.append(VerificationFailed(f"{self.trouble}: run `bft journal sync DIR --repair` to fix it"))
+        return problems
 
-def drive_to_checkpoint(cluster: Path, identity: str, timeout_s: float) -> Seq:
-    """Send no-op requests until a checkpoint is due, and return its sequence number.  Raises BftError."""
-    return asyncio.run(reach_checkpoint(cluster, identity, timeout_s))
+
+def sync_journal(
+    path: Path,
+    *,
+    cluster: Path | None = None,
+    identity: str = "admin",
+    replica: Path | None = None,
+    without: Sequence[int] = (),
+    fresh: bool = False,
+    timeout_s: float = 30.0,
+    repair: bool = False,
+    witnesses: Sequence[Witness] = (),
+    metrics: Path | None = None,
+    follow: Callable[[Synced], None] | None = None,
+    progress: Progress = ignore,
+    report: Report = ignore,
+) -> Synced:
+    """Bring the archive up to date from the directory `replica`, or otherwise from the replicas of `cluster`.
+
+    With `fresh`, the cluster first advances to its next checkpoint, within `timeout_s`.  The replicas in `without` are
+    not contacted.  Each successful sync is recorded in the file `metrics`.  See `sync_archive` for `repair` and
+    `follow`.  Raises BftError, also if the archive is still empty after a sync without `follow`.
+    """
+
+    def on_change(synced: Synced) -> None:
+        _write_metrics(metrics, synced)
+        if follow is not None:
+            follow(synced)
+
+    _write_metrics(metrics, None)  # so that an alert fires if no sync ever succeeds
+    at_least = 0
+    if cluster is None or replica is not None:
+        origin = Origin.offline(path, cluster, replica, report)
+    else:
+        origin = Origin.cluster(cluster, identity, without)
+        if fresh:
+            at_least = asyncio.run(reach_checkpoint(cluster, identity, timeout_s))
+    synced = sync_archive(
+        path,
+        origin,
+        at_least=at_least,
+        repair=repair,
+        witnesses=witnesses,
+        follow=None if follow is None else on_change,
+        progress=progress,
+        report=report,
+    )
+    if follow is None:
+        _write_metrics(metrics, synced)
+        if synced.failures:
+            report(f"warning: {synced.failures}")
+        if synced.coverage is None:
+            raise BftError(_why_empty(path, cluster, replica))
+    return synced
+
+
+def _why_empty(archive: Path, cluster: Path | None, replica: Path | None) -> str:
+    if replica is not None:
+        return f"{replica} has no signed journal yet, or does not keep one: try again later, or sync from the cluster"
+    if cluster is None:
+        return f"{archive} has no signed checkpoint that proves a segment: repair it with --cluster or --from"
+    return (
+        "the replicas have not signed a checkpoint of the journal yet: they do so within a minute of the first write, "
+        "or immediately if you pass --fresh"
+    )
+
+
+def _write_metrics(path: Path | None, synced: Synced | None) -> None:
+    if path is not None:
+        write_metrics(path, metrics_of(synced), replace=synced is not None)
+
+
+def metrics_of(synced: Synced | None) -> list[Metric]:
+    """Return the metrics of a sync that has just finished, or those before the first one."""
+    success_s = 0 if synced is None else time.time()
+    gauges = [("success_timestamp_seconds", "When a sync last fetched everything that its source offered", success_s)]
+    if synced is not None:
+        size = 0 if synced.coverage is None else synced.coverage.checkpoint.size
+        batches = 0 if synced.coverage is None else synced.coverage.batches
+        not_cosigned = len(synced.not_cosigned)
+        gauges += [
+            ("size", "The last batch covered by the archive's checkpoint", size),
+            ("missing_batches", "Earlier batches that are missing from the archive", size - batches),
+            ("missing_cosignatures", "Witnesses that have not cosigned the archive's checkpoint", not_cosigned),
+        ]
+    return [GaugeMetricFamily(f"bft_archive_{name}", text, value) for name, text, value in gauges]
 
 
 def sync_archive(

@@ -6,22 +6,12 @@ directory reveals most such cases, and kubectl is consulted about the rest if it
 """
 
 from collections.abc import Iterable
-from pathlib import Path
-from typing import Final
 
-from bft.common.config import ClusterConfig, ReplicaEntry, short_id
+from bft.common.config import ReplicaEntry, short_id
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.ops.kubernetes.kubectl import Kubectl
 from bft.ops.kubernetes.objects import check_namespace, to_label
-from bft.ops.machines.placement import Placement
-
-_DEFAULT: Final = "default"
-
-
-def note_restore(directory: Path, old_directory: Path, old: ClusterConfig) -> None:
-    """Record in a restored cluster's directory which namespace the old cluster may still use.  Raises BftError."""
-    taken = Placement.load(old_directory).namespace or min(_named_by(old.replicas), default=_DEFAULT)
-    Placement(old_namespace=taken).save(directory)
+from bft.ops.machines.placement import Placement, namespaces_of
 
 
 def choose_namespace(
@@ -33,7 +23,7 @@ def choose_namespace(
     """
     if asked is not None:
         check_namespace(asked)
-    named = _named_by(replicas) | ({asked} if asked else set())
+    named = namespaces_of(replicas) | ({asked} if asked else set())
     if len(named) > 1:
         raise ConfigurationError(
             f"the replicas' hosts and --namespace refer to different namespaces ({', '.join(sorted(named))}); "
@@ -80,9 +70,3 @@ def confirm_namespace(cluster: str, namespace: str, names: Iterable[str], *, any
                 "namespace for each cluster, or pass --anyway if you will apply them in a different kubectl context"
             )
     return namespace
-
-
-def _named_by(replicas: Iterable[ReplicaEntry]) -> set[str]:
-    """Return the namespaces that appear in host names such as bft-0.prod.svc."""
-    hosts = [entry.peer.host.split(".") for entry in replicas]
-    return {labels[1] for labels in hosts if labels[2:3] == ["svc"]}

@@ -4,12 +4,14 @@ The directories of such replicas, including their keys, stay with the administra
 mistaking them for local replicas and from starting a second process with a pod's key.
 """
 
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final, Self
 
 import tomli_w
 
+from bft.common.config import ClusterConfig, ReplicaEntry
 from bft.common.config.table import Table, read_toml
 from bft.errors import EnvironmentFailure
 from bft_crypto import files
@@ -52,3 +54,15 @@ def refuse_if_in_pods(directory: Path) -> None:
             f"the replicas of {directory} run on Kubernetes, and a second process with a pod's key would be a faulty "
             f"replica; use kubectl instead, and remove {directory / FILE_NAME} only if no pod of this cluster exists"
         )
+
+
+def note_restore(directory: Path, old_directory: Path, old: ClusterConfig) -> None:
+    """Record in a restored cluster's directory which namespace the old cluster may still use.  Raises BftError."""
+    taken = Placement.load(old_directory).namespace or min(namespaces_of(old.replicas), default="default")
+    Placement(old_namespace=taken).save(directory)
+
+
+def namespaces_of(replicas: Iterable[ReplicaEntry]) -> set[str]:
+    """Return the namespaces that appear in host names such as bft-0.prod.svc."""
+    hosts = [entry.peer.host.split(".") for entry in replicas]
+    return {labels[1] for labels in hosts if labels[2:3] == ["svc"]}

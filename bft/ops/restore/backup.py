@@ -1,11 +1,10 @@
-"""Creates backups from a cluster or a replica's directory, verifies them, and restores them as a new cluster."""
+"""Creates backups from a cluster or a replica's directory, and opens them."""
 
 import asyncio
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import replace
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from shlex import quote
@@ -15,10 +14,8 @@ from bft.client import NotAuthorised
 from bft.client.admin import NoRight, StateReader, discover
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.common.codec import Limits, encode_body
-from bft.common.config import ClusterConfig, ReplicaConfig, load_replica, read_file
-from bft.common.config.cards import Card
+from bft.common.config import ReplicaConfig, load_replica
 from bft.common.proofs.epochs import Epochs, certificate_in, known_epochs
-from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import (
     BftError,
     ConfigurationError,
@@ -30,42 +27,31 @@ from bft.errors import (
     Timeout,
     VerificationFailed,
 )
-from bft.execution.governance.ports import RevokedCertificates
-from bft.execution.governance.revocations import Revocations
 from bft.execution.state.blocks import Blocks
 from bft.execution.state.remnants import Remnants
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.checkpoints import reach_checkpoint
-from bft.ops.directory import CA_DIRECTORY, ClusterDirectory, local_epochs
-from bft.ops.founding import new_cluster
-from bft.ops.founding.certificates import unusable_is_misconfigured
-from bft.ops.founding.new_cluster import Genesis, Terms
-from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
+from bft.ops.directory import ClusterDirectory, local_epochs
 from bft.ops.free_space import require_space, state_bytes
-from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.release_choice import Code
-from bft.ops.journal.replay import MissingBatches, trying_early_starts
-from bft.ops.journal.restored_state import Inputs, first_state, lists_in, revocations_after
+from bft.ops.journal.replay import MissingBatches
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.machines.hosts import units_of
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.restore.backup_replay import BackedUpState, replay
 from bft.ops.restore.from_hosts import download_backup, keep_releases
 from bft.ops.status.observation import observe, open_present
-from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
+from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq, StableCheckpoint
 from bft.replica.storage import backup as files
 from bft.replica.storage.block_file import scratch_blocks
 from bft.replica.storage.data_copy import copy_state, copy_wal, later_batches
 from bft.replica.storage.scratch import scratch_directory
 from bft.replica.storage.snapshot import STATE, decode_head, seq_in
 from bft.replica.storage.wal_format import Identity
-from bft_crypto.ca import read_public, read_revocations
 from bft_crypto.certificates import Role
-from bft_crypto.files import replace as replace_file
 
-_CLOCKS_APART_NS: Final = 3600 * 10**9
 _SAVE_S: Final = 60.0  # how long a fresh backup waits for the member's own replica to save the checkpoint
 _POLL_S: Final = 0.5
 _COPIES: Final = 2  # of the state: a temporary one, and the backup
@@ -291,7 +277,7 @@ def _saved_state(
     return certificate, state
 
 
-# --- verifying and restoring
+# --- opening backups
 
 
 @contextmanager
@@ -302,6 +288,7 @@ def open_backups(
     until: Moment | None = None,
     archive: Path | None = None,
     trust_prepared: bool = False,
+    is_wary: bool = False,
     near: Path | None = None,
     code: Code = Code(),  # noqa: B008 (immutable)
     progress: Callable[[int, int], None] = ignore,
@@ -311,9 +298,12 @@ def open_backups(
     """Verify backups of one cluster, and execute their batches and those of `archive` up to `until`.
 
     The state is kept in temporary files in the nearest existing directory above `near`, by default in TMPDIR.
-    `code` says where the service's releases are.  `on_batch` is called after each batch, which may take `timeout_s`.
+    `code` says where the service's releases are, and which of them ran in place of the release in force.  With
+    `is_wary`, a single replica's statement about other code is enough to raise CodeInDoubt.
+    `on_batch` is called after each batch, which may take `timeout_s`.
     `progress` is called with the number of batches executed so far and the total.  Raises BftError.
     """
+    code.require_clusters()
     backups = []
     for path in paths:
         backups.append(files.verify(path, epochs))
@@ -323,25 +313,20 @@ def open_backups(
     places = [_temporary_directory([*paths, archive])] if near is None else near.absolute().parents
     place = next(filter(Path.is_dir, places))
     known = opened.epochs if opened else epochs
-    with ExitStack() as stack:
-
-        def attempt(code: Code) -> BackedUpState:
-            stack.close()  # removes the blocks of the previous attempt
-            blocks = stack.enter_context(scratch_blocks(place))
-            return replay(
-                backups,
-                known,
-                blocks,
-                code,
-                until=last,
-                archive=opened,
-                trust_prepared=trust_prepared,
-                progress=progress,
-                on_batch=on_batch,
-                timeout_s=timeout_s,
-            )
-
-        yield trying_early_starts(attempt, code)
+    with scratch_blocks(place) as blocks:
+        yield replay(
+            backups,
+            known,
+            blocks,
+            code,
+            until=last,
+            archive=opened,
+            trust_prepared=trust_prepared,
+            is_wary=is_wary,
+            progress=progress,
+            on_batch=on_batch,
+            timeout_s=timeout_s,
+        )
 
 
 def _temporary_directory(inputs: Sequence[Path | None]) -> Path:
@@ -366,135 +351,3 @@ def _last_before(time: datetime, archive: Archive | None) -> Seq:
             f"the archive ends before the time given with --until; sync the archive, or pass --until {archive.size}"
         )
     return last
-
-
-def restore_alone(old: BackedUpState, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
-    """Create a single-member cluster whose initial state is the result of `open_backups`.  Raises BftError."""
-    old.choice.require_consent()
-    return new_cluster.create_cluster(directory, plan, _beginning_with(old, terms, Inputs(time.time_ns())))
-
-
-def restore_together(
-    old: BackedUpState, directory: Path, cards: Sequence[Card], terms: Terms, revocations: Sequence[Path] = ()
-) -> ClusterConfig:
-    """Found a cluster of several members whose initial state is the result of `open_backups`.
-
-    Every member has to compute the same initial state.  The time of the restore is therefore taken from the newest
-    card, and all members must pass the same `revocations`: the lists of the CAs that have revoked certificates since
-    the backup.  See `new_cluster.found` for the other arguments.  Raises BftError.
-    """
-    old.choice.require_consent()
-    used = {key for config in old.epochs.configs for key in config.replica_keys}
-    retired = old.epochs.current.retired_keys | old.old.retired_keys
-    for card in cards:
-        if any(replica.public_key in used for replica in card.replicas):
-            advice = "create a card with new replicas using `bft member init NEW --keep OLD`"
-            raise ConfigurationError(f"the card of {card.member.name} is for the old cluster; {advice}")
-        if not retired.isdisjoint(card.keys):
-            raise ConfigurationError(
-                f"the card of {card.member.name} contains a key that the old cluster has retired and that may have "
-                "been stolen; create the card with --keep and the member's latest directory, or without --keep"
-            )
-        if card.made_ns > time.time_ns() + _CLOCKS_APART_NS:
-            raise ConfigurationError(
-                f"the card of {card.member.name} is dated in the future; check the clock of this machine and of the "
-                "one that created the card"
-            )
-    founders = replace(old.config, members=tuple([card.member for card in cards]))
-    member_keys = CertifiedMemberKeys(founders)
-    given = [_signed_list(path, cards, member_keys, old.config.parameters.request_bytes_max) for path in revocations]
-    given.sort(key=lambda each: (each[2].number, each[1]))
-    inputs = Inputs(max(card.made_ns for card in cards), founders, [(member, encoded) for member, encoded, _ in given])
-    restoring = _beginning_with(old, terms, inputs)
-    lists = revocations_after(old.snapshot, founders, inputs.lists)
-    _require_own_revocations(directory, lists, [encoded for _, encoded in inputs.lists])
-    _require_later_revocations(old, directory, lists, founders)
-    return new_cluster.found(directory, cards, restoring)
-
-
-def _signed_list(
-    path: Path, cards: Sequence[Card], member_keys: CertifiedMemberKeys, bytes_max: int
-) -> tuple[str, bytes, RevokedCertificates]:
-    encoded = read_file(path)
-    if len(encoded) > bytes_max:
-        raise ConfigurationError(
-            f"{path}: a revocation list must be at most {bytes_max} bytes, got {len(encoded)}; omit this file"
-        )
-    for card in cards:
-        listed = member_keys.revoked(encoded, card.member.name)
-        if listed is not None:
-            return card.member.name, encoded, listed
-    raise ConfigurationError(f"{path}: this revocation list is not signed by any CA on the cards; omit this file")
-
-
-def _require_own_revocations(directory: Path, lists: Revocations, given: Sequence[bytes]) -> None:
-    """Raise ConfigurationError if the new cluster would accept a certificate that this member's CA has revoked."""
-    ca = directory / CA_DIRECTORY
-    if not ca.is_dir():
-        return
-    with unusable_is_misconfigured():
-        authority = read_public(ca)
-        own = read_revocations(ca, authority)
-    if own is None or all(lists.is_revoked(authority.public_raw, serial) for serial in own.serials):
-        return
-    file = directory / f"{authority.member}{REVOCATIONS_SUFFIX}"
-    if own.der in given:  # the list does not extend the backup's list, and merging the two requires the CA's key
-        raise ConfigurationError(
-            f"{file} and the backup each revoke certificates that the other does not, so {ca} is an old copy; create "
-            "a card with the CA's latest directory, or without --keep"
-        )
-    raise ConfigurationError(
-        f"{authority.member} has revoked certificates that are still valid in the backup; send {file} to the other "
-        "members, who must all put it next to the card"
-    )
-
-
-def _require_later_revocations(
-    old: BackedUpState, directory: Path, lists: Revocations, founders: ClusterConfig
-) -> None:
-    """Raise ConfigurationError if the new cluster would accept a certificate that was revoked after the restored state.
-
-    The list is not applied automatically, because a member with a shorter archive would then compute a different state.
-    """
-    newest = None
-    for encoded in _later_lists(old):
-        for member in founders.members:
-            if listed := lists.inherit(member.name, encoded):
-                newest = member.name, encoded, listed.number
-    if newest is not None:
-        name, encoded, number = newest
-        file = directory.absolute().parent / f"{name}-{number}{REVOCATIONS_SUFFIX}"
-        replace_file(file, encoded, mode=None)
-        raise ConfigurationError(
-            f"{name} revoked certificates after batch {old.seq}, which the new cluster would accept; the revocation "
-            f"list was saved to {file}; send it to the other members, who must all pass it along with the cards"
-        )
-
-
-def _later_lists(old: BackedUpState) -> Iterator[bytes]:
-    """Yield every possible revocation list in the parts of the backups and the archive that are not restored."""
-    for backup in old.backups:
-        if backup.root is not None and backup.certificate.seq > old.seq:
-            yield from [encoded for _, encoded in lists_in(backup.load(old.snapshot.blocks))]
-        for stored in backup.batches:
-            if stored.seq > old.seq:
-                yield from _lists_in(stored.load())
-    if old.archive is not None:
-        for part in without(old.archive.ranges, [range(old.seq + 1)]):
-            for found in old.archive.read(part.start, part.stop - 1):
-                if not isinstance(found, range):
-                    yield from _lists_in(found.batch)
-        old.archive.require_no_damage()
-
-
-def _lists_in(batch: Batch) -> list[bytes]:
-    requests = [each.message for each in batch.requests if each.message.kind is RequestKind.REVOKE]
-    return [operation for request in requests for operation in request.operations[:1]]
-
-
-def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
-    """Return the terms, extended with the backups' state and the old cluster's service and settings."""
-    config = old.config
-    state = first_state(old.old, inputs)
-    genesis = Genesis(state.root, state.export(), config.service_options, config.parameters, old.releases_to_keep())
-    return replace(terms, service=config.service, genesis=genesis)

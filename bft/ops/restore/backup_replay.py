@@ -38,7 +38,7 @@ from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.release_choice import Code, ReleaseChoice
-from bft.ops.journal.releases import ReleaseHistory, StatedReleases, history_after, history_of
+from bft.ops.journal.releases import ReleaseHistory, StatedReleases
 from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, load_signed, require_same_journal
 from bft.ops.journal.restored_state import OldState
 from bft.ops.progress import ignore
@@ -55,6 +55,10 @@ class BackedUpState:
 
     snapshot: Snapshot  #: readable only inside the `open_backups` block
     seq: Seq  #: the sequence number of the last batch
+    time_ns: int  #: when the primary proposed that batch, in nanoseconds since 1970
+    root: bytes  #: the state's root
+    items: int  #: the number of keys in the state
+    stated: StatedReleases  #: what the state says about the service's code
     config: ClusterConfig  #: the configuration of that batch's epoch
     epochs: Epochs  #: all epochs that the verifier knew or that the backups prove
     checkpoint: Seq  #: the checkpoint on which the later batches were executed, or 0 for the beginning of the cluster
@@ -76,20 +80,16 @@ class BackedUpState:
         return OldState(self.snapshot, self.seq, self.epochs)
 
     @property
-    def stated(self) -> StatedReleases:
-        return StatedReleases.read(self.snapshot, self.config)
+    def doubt(self) -> str:
+        """The reason for `ends_in_doubt`, in words."""
+        return f"batch {self.seq} is only prepared, and a later view may have replaced it"
 
     def releases_to_keep(self) -> list[Release]:
-        """Return the release in force, its successors and its override, as far as they are on this machine."""
+        """Return the release in force, its successors and any named code, as far as they are on this machine."""
         stated = self.stated
-        digests = [stated.in_force, *stated.pending, self.choice.override_for(self.seq + 1, stated, self.config)]
+        digests = [stated.in_force, *stated.pending, self.choice.digest_for(self.seq + 1, stated)]
         found = [self.choice.find(digest) for digest in digests if digest]
         return [release for release in found if release is not None]
-
-    @property
-    def time_ns(self) -> int:
-        """The time at which the primary proposed the last batch, in nanoseconds since 1970."""
-        return self.old.time_ns
 
 
 def replay(
@@ -101,6 +101,7 @@ def replay(
     until: Seq | None = None,
     archive: Archive | None = None,
     trust_prepared: bool = False,
+    is_wary: bool = False,
     progress: Callable[[int, int], None] = ignore,
     on_batch: Callable[[Reexecution], None] = ignore,
     timeout_s: float | None = None,
@@ -132,8 +133,9 @@ def replay(
     if archive is not None and snapshot is not None:
         require_same_journal(archive, checkpoint, snapshot)
     initial = snapshot
-    history = _history(range(checkpoint + 1, last + 1), initial, epochs, archive, chosen)
-    choice = ReleaseChoice(epochs.current, code, history)
+    config = epochs.config_at(checkpoint + 1)
+    history = _statements_after(checkpoint, epochs, archive, chosen)
+    choice = ReleaseChoice(config, code, history, checkpoint, StatedReleases.read(initial, config), is_wary=is_wary)
     if last > checkpoint:
         with closing(Reexecution(epochs, blocks, snapshot, checkpoint, choice, timeout_s=timeout_s)) as run:
             for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
@@ -150,8 +152,8 @@ def replay(
         raise VerificationFailed(
             "none of the backups contains a state or the cluster's first batch; add another replica's backup"
         )
-    if choice.periods:
-        choice.note_approvals(StatedReleases.read(snapshot, epochs.current))
+    stated = StatedReleases.read(snapshot, epochs.current)
+    choice.note_approvals(stated)
     stored = [each for each in chosen.values() if each.seq <= seq and not any(each.seq in part for part in kept)]
     signers = () if base is None else tuple([vote.message.replica for vote in base.certificate.checkpoints])
     retired = {each for batch in stored for each in epochs.retired(batch.config, batch.signers)}
@@ -163,6 +165,10 @@ def replay(
     return BackedUpState(
         snapshot=snapshot,
         seq=seq,
+        time_ns=OldState(snapshot, seq, epochs).time_ns,
+        root=snapshot.root,
+        items=snapshot.usage().keys,
+        stated=stated,
         config=epochs.config_at(seq),
         epochs=epochs,
         checkpoint=checkpoint,
@@ -180,21 +186,17 @@ def replay(
     )
 
 
-def _history(
-    wanted: range, base: Snapshot | None, epochs: Epochs, archive: Archive | None, chosen: Mapping[Seq, StoredBatch]
+def _statements_after(
+    checkpoint: Seq, epochs: Epochs, archive: Archive | None, chosen: Mapping[Seq, StoredBatch]
 ) -> ReleaseHistory:
-    """Read the replicas' statements.  Batches beyond the wanted ones may declare an override that began earlier."""
-    if epochs.current.service == KEY_VALUE or not wanted:
-        return ReleaseHistory()
-    kept = [] if archive is None else archive.ranges
-    stored = ((seq, chosen[seq].load()) for seq in sorted(chosen) if not any(seq in part for part in kept))
-    archived = () if archive is None else _archived_from(wanted.start, archive)
-    batches = heapq.merge(stored, archived, key=itemgetter(0))
-    stated = StatedReleases.read(base, epochs.configs[0])
-    history = history_after(wanted.start - 1, stated, batches, epochs)
-    if archive is not None and not stated.is_bound:
-        history.approved_at = history_of(archive).approved_at
-    history.switches = [switch for switch in history.switches if switch.seq in wanted]
+    """Read the replicas' statements.  Batches that are not executed may declare an override that began earlier."""
+    history = ReleaseHistory()
+    if epochs.current.service == KEY_VALUE:
+        return history
+    stored = ((seq, chosen[seq].load()) for seq in sorted(chosen))
+    archived = () if archive is None else _archived_from(checkpoint + 1, archive)
+    for seq, batch in heapq.merge(stored, archived, key=itemgetter(0)):
+        history.note_statements(seq, batch, epochs.config_at(seq))
     return history
 
 

@@ -1,4 +1,4 @@
-"""Replays across restores, deriving a restored cluster's initial state from the journal of the previous cluster.
+"""Replays a journal, also across restores, deriving a restored cluster's initial state from the previous journal.
 
 No later batch contains the root of an old cluster's last state, so its replicas could have colluded to change that
 state.  Only the inputs of the restore are therefore taken from the new cluster's initial state.  Everything else is
@@ -7,23 +7,34 @@ recomputed and compared.
 
 import tempfile
 from collections.abc import Sequence
-from functools import partial
+from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from bft.errors import InvalidArgument, VerificationFailed
+from bft.common.config import short_id
+from bft.errors import InvalidArgument, ServiceError, VerificationFailed
 from bft.execution.governance.audit_trail import Restore
 from bft.ops.journal.archive.opening import Progress, open_archive
 from bft.ops.journal.archive.reader import Archive
-from bft.ops.journal.release_choice import Code
-from bft.ops.journal.replay import MissingBatches, Replay, Replayed, load_genesis, replaying, trying_early_starts
+from bft.ops.journal.release_choice import Code, NamedCode, Standing
+from bft.ops.journal.replay import MissingBatches, Replay, Replayed, load_genesis, replaying
 from bft.ops.journal.restored_state import OldState, first_difference, first_state, inputs_in
+from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import ignore
+from bft.ops.releases import release_folders_near
 from bft.ops.restore.backup_replay import choose_batches
 from bft.protocol.messages import Seq
 from bft.replica.storage import backup as backups
 from bft.replica.storage.block_file import scratch_blocks
+
+
+class UnapprovedCode(ServiceError):
+    """A replay has found no difference, but only with code that the members never approved."""
+
+    def __init__(self, text: str, replays: list[Replayed]) -> None:
+        super().__init__(text)
+        self.replays = replays  #: the result that `replay_journal` would have returned
 
 
 class _Cluster(NamedTuple):
@@ -31,21 +42,85 @@ class _Cluster(NamedTuple):
     backups: list[Path]  # with the batches after the archive's end
     genesis: Path | None
 
+    @property
+    def name(self) -> str:
+        return short_id(self.archive.epochs.current.cluster)
 
-def replay_earlier(
+
+def replay_journal(
+    archive: Archive,
+    *,
+    cluster: Path | None = None,
+    backup: Path | None = None,
+    genesis: Sequence[Path] = (),
+    earlier: Sequence[Path] = (),
+    service: str = "",
+    releases: Path | None = None,
+    named: Sequence[NamedCode] = (),
+    until: Moment | None = None,
+    compare: Path | None = None,
+    progress: Progress = ignore,
+) -> list[Replayed]:
+    """Execute and check the archive, and return one result for each cluster, oldest first.
+
+    `earlier` lists the archives of the clusters from which this one was restored, oldest first.  An archive may be
+    followed by backups that contain the batches between its end and the restore.  `genesis` lists the initial states of
+    the restored clusters, in the same order.  The oldest cluster starts from `backup`, if one is given.  If `compare`
+    is given, the state must match that backup at its checkpoint.
+
+    Each batch runs the release in force or the one in `named`, unless `service` replaces both.  A release must be
+    installed, on BFT_RELEASE_PATH, in the folder `releases`, or kept in the directory of `cluster`.
+
+    `progress` is called with the number of batches done and the total.  Raises JournalDiffers, UnapprovedCode or
+    another BftError.
+    """
+    kept = release_folders_near(cluster, archive.path)
+    code = Code(service, kept if releases is None else [releases, *kept], named)
+    replays = []
+    if earlier:
+        replays = _replay_earlier(archive, earlier, genesis, backup, code, progress)
+    elif len(genesis) + (backup is not None) > 1:
+        raise InvalidArgument("without --earlier, only one --backup or --genesis can be specified")
+    else:
+        code.require_clusters()
+    last = last_before(archive, until) if isinstance(until, datetime) else until
+    last = archive.size if last is None else min(last, archive.size)
+    with replaying(archive, None if earlier else backup, genesis[-1] if genesis else None, code, progress) as replay:
+        if last <= replay.run.first:
+            raise InvalidArgument(
+                f"nothing to replay: the replay would start after batch {replay.run.first}, but the archive or "
+                f"--until ends with batch {last}"
+            )
+        replay.require_batches(last)
+        if compare is not None:
+            replay.compare_with(compare, last)
+        replay.advance(last, last)
+        replays.append(replay.result())
+    if not service:
+        _require_approved(replays)
+    return replays
+
+
+def _require_approved(replays: list[Replayed]) -> None:
+    for replayed in replays:
+        for period in replayed.periods:
+            if period.standing in (Standing.UNAPPROVED, Standing.OVERRIDE):
+                raise UnapprovedCode(
+                    f"the members have not approved the code {period.code[:12]}, so matching results prove nothing "
+                    "about the release in force: ask them to review and approve that code, and replay again",
+                    replays,
+                )
+
+
+def _replay_earlier(
     archive: Archive,
     earlier: Sequence[Path],
     genesis: Sequence[Path],
-    *,
-    backup: Path | None = None,
-    code: Code = Code(),  # noqa: B008 (immutable)
-    progress: Progress = ignore,
+    backup: Path | None,
+    code: Code,
+    progress: Progress,
 ) -> list[Replayed]:
     """Replay the clusters from which the cluster of `archive` was restored, and check each restore.
-
-    `earlier` lists their archives, oldest first.  An archive may be followed by backups that contain the batches
-    between its end and the restore.  `genesis` lists the initial states of the restored clusters, in the same order.
-    The oldest cluster starts from `backup`, if one is given.  Raises JournalDiffers or another BftError.
 
     An earlier archive is verified with its own cluster.toml, whose fingerprint is recorded in the next cluster's
     initial state.  That file must specify the same service as `archive`, because otherwise it could choose the code
@@ -58,10 +133,13 @@ def replay_earlier(
                 f"{each.archive.path} belongs to a different service, but a restore never changes the service"
             )
 
-    def attempt(old: _Cluster, new: _Cluster, code: Code) -> Replayed:
+    code.require_clusters([each.name for each in clusters[:-1]])
+
+    def check_restore(old: _Cluster, new: _Cluster) -> Replayed:
+        start = backup if old is clusters[0] else None
         with (
             scratch_blocks(Path(tempfile.gettempdir())) as blocks,
-            replaying(old.archive, backup if old is clusters[0] else None, old.genesis, code, progress) as replay,
+            replaying(old.archive, start, old.genesis, code, progress, old.name) as replay,
         ):
             claimed = load_genesis(new.archive, new.genesis, blocks)
             try:
@@ -80,7 +158,7 @@ def replay_earlier(
                 raise replay.differs_from(f"the initial state in {new.genesis}", key)
             return replay.result()
 
-    return [trying_early_starts(partial(attempt, old, new), code) for old, new in pairwise(clusters)]
+    return [check_restore(old, new) for old, new in pairwise(clusters)]
 
 
 def _clusters(

@@ -84,10 +84,12 @@ class _Inputs(NamedTuple):
 class Comparison:
     """Runs both releases on a copy of the state.  A step that takes longer than `step_s` counts as a hang."""
 
-    def __init__(self, copy: BackedUpState, recent: RecentCalls, *, report: Report, step_s: float) -> None:
-        """Take over the copy, which cannot be read afterwards."""
+    def __init__(
+        self, copy: BackedUpState, current: Release, recent: RecentCalls, *, report: Report, step_s: float
+    ) -> None:
+        """Take over the copy, which cannot be read afterwards.  `current` is the release that the replicas run."""
         self._inputs: Final = _Inputs.of(copy, recent)
-        self._current: Final = copy.choice.release_for(copy.seq + 1, copy.stated, copy.config)
+        self._current: Final = current
         self._report: Final = report
         self._step_s: Final = step_s
         copy.blocks.hand_over()

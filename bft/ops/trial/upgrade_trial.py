@@ -17,9 +17,10 @@ from bft.common.releases.child import ChildFailed
 from bft.common.releases.release import Release
 from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.execution.governance.versions import Versions
-from bft.ops.directory import ClusterDirectory, local_epochs
+from bft.ops.directory import ClusterDirectory, local_epochs, replicas_by_key
 from bft.ops.free_space import require_space, state_bytes
-from bft.ops.journal.release_choice import Code
+from bft.ops.journal.reexecution import Reexecution
+from bft.ops.journal.release_choice import Code, CodeInDoubt, NamedCode
 from bft.ops.machines.hosts import units_of
 from bft.ops.progress import Report
 from bft.ops.releases import installed_release, release_folders
@@ -28,6 +29,7 @@ from bft.ops.restore.from_hosts import download_journal
 from bft.ops.status.observation import observe
 from bft.ops.trial.comparison import Comparison
 from bft.ops.trial.recent_calls import RecentCalls
+from bft.protocol.messages import Seq
 from bft.replica.storage.scratch import scratch_directory
 
 _SPACE_FACTOR: Final = 5  # the backup, the state, the new rows and indexes, and room for a replica on the same disk
@@ -43,6 +45,7 @@ class Job(NamedTuple):
     recent: RecentCalls  # up to the backup's checkpoint
     successor: Release
     versions: Versions
+    own_key: bytes = b""  # of a replica of this member, whose override the operator has decided on
     step_s: float = 30.0  # a step that takes longer counts as a hang
 
 
@@ -83,24 +86,62 @@ def _try_on_copy(cluster: ClusterDirectory, wanted: Versions, report: Report) ->
                 _read_journal(cluster, replica, batches, recent)
         except (BftError, OSError) as error:
             report(f"warning: could not read all recent calls from the journal: {str(error) or 'it took too long'}")
-        run(Job(cluster.directory, backup, release_folders(cluster), recent, successor, wanted), report)
+        own_key = _own_key(cluster, replica)
+        run(Job(cluster.directory, backup, release_folders(cluster), recent, successor, wanted, own_key), report)
+
+
+def _own_key(cluster: ClusterDirectory, copied: int | None) -> bytes:
+    """Return the key of the replica that was copied, or otherwise of one whose directory is here, or b""."""
+    keys = cluster.config.replica_keys
+    if copied is not None:
+        return keys[copied]
+    return next((key for key in replicas_by_key(cluster.directory) if key in keys), b"")
 
 
 def run(job: Job, report: Report) -> None:
     """Raise ServiceError unless the trial passes, or another BftError or OSError if the copy cannot be used."""
     try:
-        with open_backups(
-            [job.backup],
-            load_epochs(job.cluster),
-            trust_prepared=True,
-            code=Code(folders=job.folders),
-            on_batch=lambda done: job.recent.add(done.last_batch()),
-            timeout_s=job.step_s,
-        ) as copy:
-            comparison = Comparison(copy, job.recent, report=report, step_s=job.step_s)
-            comparison.require_no_new_failure(job.successor, job.versions)
+        try:
+            _compare(job, report)
+        except CodeInDoubt as doubt:
+            _compare(job, report, _own_decisions(job, doubt), doubt.seq)
+    except CodeInDoubt as doubt:
+        raise EnvironmentFailure(
+            f"other replicas state that they executed batch {doubt.seq} with other code"
+        ) from doubt
     except ChildFailed as error:
         raise ServiceError(f"{error.reason} while the trial was working on the copy of the state; try again") from error
+
+
+def _own_decisions(job: Job, doubt: CodeInDoubt) -> list[NamedCode]:
+    """Name the code as the operator did for the member's own replica.  A later decision voids an earlier one."""
+    named: list[NamedCode] = []
+    for statement in doubt.statements:
+        if statement.key == job.own_key:
+            named = [each for each in named if each.first < statement.first]
+            named.append(NamedCode(statement.code, statement.first))
+    return named
+
+
+def _compare(job: Job, report: Report, named: Sequence[NamedCode] = (), first_new: Seq = 0) -> None:
+    """`job.recent` has the calls before batch `first_new` already."""
+
+    def add_calls(done: Reexecution) -> None:
+        if done.seq >= first_new:
+            job.recent.add(done.last_batch())
+
+    with open_backups(
+        [job.backup],
+        load_epochs(job.cluster),
+        trust_prepared=True,
+        code=Code(folders=job.folders, named=named),
+        on_batch=add_calls,
+        timeout_s=job.step_s,
+    ) as copy:
+        running = copy.stated.overrides.get(job.own_key, copy.stated.in_force)
+        current = copy.choice.require(running, "the trial")
+        comparison = Comparison(copy, current, job.recent, report=report, step_s=job.step_s)
+        comparison.require_no_new_failure(job.successor, job.versions)
 
 
 def _read_journal(cluster: ClusterDirectory, replica: int | None, batches: range, recent: RecentCalls) -> None:

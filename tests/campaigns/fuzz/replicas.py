@@ -15,7 +15,7 @@ from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.release_choice import Standing
-from bft.ops.journal.replay import replay_archive
+from bft.ops.restore.earlier_clusters import replay_journal
 from bft.protocol.messages import Batch, Request, RequestKind
 from tests.campaigns.fuzz.followers import (
     Checkpoint,
@@ -116,7 +116,7 @@ class Replicas(Journaled):
                 (folder / f"{release.digest}.zip").write_bytes(release.as_zip())
             archive = Archive.open(self.archive(folder / "archive"), self.epochs)
             try:
-                replayed: Any = replay_archive(archive, releases=folder)
+                replayed: Any = replay_journal(archive, releases=folder)[-1]
             except BftError as error:
                 raise Violation("replay", f"{error} {getattr(error, 'details', '')}") from error
         require("GENERATED_IMPORTS" not in os.environ, "replay", "the auditor's own process has imported a release")

@@ -1358,6 +1358,24 @@ MUTANTS = (
         "if forged := list(_forgeries(recorded.batch, config, recorded)):",
         "if forged := []:",
     ),
+    Mutant(
+        "restore: a single statement about other code is ignored",
+        "bft/ops/restore/restoring.py",
+        "is_wary=restored_to is not None",
+        "is_wary=False",
+    ),
+    Mutant(
+        "restore: named code answers later statements too",
+        "bft/ops/journal/release_choice.py",
+        "0 if named is None else named.first",
+        "0 if named is None else seq",
+    ),
+    Mutant(
+        "restore: named code outlasts a switch",
+        "bft/ops/journal/release_choice.py",
+        "None if has_ended else named",
+        "named",
+    ),
     Mutant("replay: another entry passes", "bft/ops/journal/replay.py", "if leaf != entry.encode():", "if not leaf:"),
     Mutant("replay: an epoch goes on after its end", "bft/ops/journal/replay.py", "if not run.can_go_on:", "if False:"),
     Mutant(

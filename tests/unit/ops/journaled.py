@@ -30,6 +30,7 @@ from bft.replica.storage import backup
 from bft.service import StateMachine
 from bft_crypto.merkle import Edge
 from tests.e2e import harness
+from tests.helpers.releases import code_digest
 from tests.unit.execution.governance.consortium import key_of
 from tests.unit.ops.recordings import Recording
 from tests.unit.replica.storage.certified_batches import CONFIG
@@ -61,7 +62,7 @@ class Journaled(Recording):
         super().__init__(config, service)
         self.epochs = Epochs((config,))
         self.state.set_policy(config.policy)
-        self.state.set_initial_versions(config.versions)
+        self.state.set_initial_versions(config.versions, config.release)
 
     def _executor(self, state: ReplicatedState) -> BatchExecutor:
         executor = super()._executor(state)
@@ -116,9 +117,11 @@ def of_service(name: str, **changes: Any) -> ClusterConfig:
     return replace(CONFIG, service=name, **changes)
 
 
-def paying(named: str, run: str | None = None) -> Journaled:
-    """Batch 10 is the payment, in the second of three segments."""
-    cluster = Journaled(of_service(named, policy=load_policy(PAYMENTS / "policy.toml")), service_class(run or named))
+def paying(named: str, run: str | None = None, *, release: str | None = None) -> Journaled:
+    """Batch 10 is the payment, in the second of three segments.  By default, the installed release is in force."""
+    in_force = code_digest(named) if release is None else release
+    config = of_service(named, release=in_force, policy=load_policy(PAYMENTS / "policy.toml"))
+    cluster = Journaled(config, service_class(run or named))
     for member in ("north", "south"):
         cluster.call(f"{member}/ada", typed("open"))
     cluster.call("east/ada", typed("issue", to="north", amount=100))

@@ -11,10 +11,10 @@ from bft.common.proofs.epochs import Epochs
 from bft.errors import BftError
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.origin import Origin
-from bft.ops.journal.replay import replay_archive
 from bft.ops.journal.sync import sync_archive
 from bft.ops.journal.verification import verify_archive
 from bft.ops.restore.backup import open_backups
+from bft.ops.restore.earlier_clusters import replay_journal
 from bft.replica.storage import files
 from tests.helpers.archives import History, Replica, files_in, make_world, sync, with_west_replaced
 from tests.unit.ops.journaled import putting
@@ -138,6 +138,6 @@ def test_replay_and_restore_from_damaged_files_never_yield_a_wrong_state(tmp_pat
     if chance.random() < 0.3:
         backup.write_bytes(spoiled(backup.read_bytes(), b"", chance))
     with suppress(BftError):
-        assert replay_archive(Archive.open(archive, cluster.epochs)).last == cluster.seq
+        assert replay_journal(Archive.open(archive, cluster.epochs))[-1].last == cluster.seq
     with suppress(BftError), open_backups([backup], cluster.epochs, archive=archive) as found:
         assert found.snapshot.root == cluster.checkpoints[cluster.seq][0].root

@@ -12,7 +12,7 @@ from bft.cli.main import run
 from bft.common.codec import encode_body
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs, make_epoch_proof
-from bft.errors import ConfigurationError, VerificationFailed
+from bft.errors import ServiceError, VerificationFailed
 from bft.execution.governance.pending_commands import CommandKind
 from bft.ops.restore.backup import open_backups
 from bft.protocol import messages as m
@@ -126,7 +126,7 @@ def test_batches_cannot_be_restored_without_the_preceding_state(write: Write):
 
 def test_the_service_is_needed_only_for_batches_after_the_checkpoint(write: Write):
     epochs, file = Epochs((replace(CONFIG, service="absent:Service"),)), write(committed(9, 90), checkpoint=8)
-    with pytest.raises(ConfigurationError, match=r"after 8.*install it"):
+    with pytest.raises(ServiceError, match="executed batch 9"):
         last(file, epochs=epochs)
     assert last(file, epochs=epochs, until=8) == (8, 0)
 

@@ -94,7 +94,7 @@ def test_every_operation_of_the_key_value_service_is_shown_by_its_name(tmp_path)
 
 
 def test_typed_calls_results_and_events_are_shown_without_the_service_code(patched: Patch, tmp_path):
-    cluster = paying("absent:Ledger", patched())
+    cluster = paying("absent:Ledger", patched(), release="a" * 40)
     cluster.call("south/ada", typed("issue", to="south", amount=5))
     said = bft("journal", "show", cluster.archive(tmp_path / "a"))
     assert """  10  north/ada  pay(to='south', amount=30, reference='r') -> {"payer":"north",""" in said

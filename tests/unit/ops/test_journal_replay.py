@@ -151,10 +151,10 @@ def test_an_exception_in_new_code_is_reported_with_its_line(patched: Patch, tmp_
 
 def test_outdated_or_missing_code_is_not_blamed_on_the_replicas(patched: Patch, tmp_path):
     old, new = patched(), patched("    balances =", "    version = 2\n    balances =")
-    cluster = paying(new)
+    cluster = paying(new, release="")
     cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(NEWEST, 2), code_digest(new)).encode())
     upgraded, archive = cluster.seq, cluster.archive(tmp_path / "a")
-    assert "equal: " in bft("journal", "replay", archive)
+    assert "equal: " in bft("journal", "replay", archive, "--code", f"{code_digest(new)}@1")
     said = bft("journal", "replay", archive, "--service", old, code=10)
     assert f"the batches after {upgraded} require version {NEWEST}.2, but this machine only supports {NEWEST}.1" in said
     assert "add its directory to PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
@@ -163,12 +163,18 @@ def test_outdated_or_missing_code_is_not_blamed_on_the_replicas(patched: Patch, 
 def test_a_mismatch_suggests_different_code_as_the_first_possible_cause(patched: Patch, tmp_path):
     honest, other = patched(), patched('"issued"', '"issued" if amount == 100 else "minted"')
     cluster = paying(honest)
-    cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(NEWEST, 1), code_digest(honest)).encode())
     cluster.call("east/ada", typed("issue", to="north", amount=1))
     said = bft("journal", "replay", cluster.archive(tmp_path / "a"), "--service", other, code=CONVICTED)
-    assert (
-        f"but the members had approved {code_digest(honest)}\npossible causes:\n- the replay ran different code" in said
-    )
+    assert f"the approved release was {code_digest(honest)}\npossible causes:\n- the replicas ran other code" in said
+
+
+def test_the_operator_names_the_code_of_a_state_without_a_release(patched: Patch, tmp_path):
+    service = patched()
+    cluster = paying(service, release="")
+    cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(NEWEST, 1), code_digest(service)).encode())
+    replay = "journal", "replay", cluster.archive(tmp_path / "a")
+    assert "--code DIGEST@1 (no release is in force" in bft(*replay, code=12)
+    assert "the release in force was none" in bft(*replay, "--code", f"{code_digest(service)}@1")
 
 
 # --- where a replay begins and ends

@@ -9,17 +9,23 @@ import pytest
 from msgspec import structs
 
 from bft import kv
-from bft.common.config import ClusterConfig, load_cluster
+from bft.common.config import ClusterConfig, load_cluster, short_id
 from bft.common.config.cards import Card
 from bft.common.proofs.changes import MemberChange
-from bft.common.proofs.epochs import Epochs
+from bft.common.releases.kept import keep
+from bft.common.releases.release import Release
 from bft.errors import ConfigurationError
 from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.releases import Override
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
+from bft.ops.directory import LIBRARIES, RESTORED_FROM
 from bft.ops.founding.new_cluster import Terms
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.journal.restored_state import Inputs, first_state
-from bft.ops.restore.backup import open_backups, restore_together
+from bft.ops.machines.placement import Placement
+from bft.ops.restore.backup import open_backups
+from bft.ops.restore.restoring import Sources, restore_alone, restore_together
 from bft.protocol.messages import RequestKind
 from bft.replica.storage.backup import write_genesis
 from bft.service import Context
@@ -33,6 +39,7 @@ from tests.unit.execution.governance.consortium import (
     revocations,
     serial_of,
 )
+from tests.unit.execution.governance.statements import say
 from tests.unit.ops.journaled import Journaled, bft
 from tests.unit.replica.storage.certified_batches import CONFIG
 
@@ -174,11 +181,54 @@ def test_replaying_across_two_restores_requires_the_archives_in_order(tmp_path):
     assert "oldest first" in bft(*replay, "--earlier", archives[1], "--earlier", archives[0], code=2)
 
 
+def test_code_is_named_for_an_earlier_cluster_with_its_id(tmp_path):
+    source = b"from bft.kv import KeyValue\nclass Till(KeyValue): ..."
+    approved, fix = [Release.of_files("till", {b"": source + comment}) for comment in (b"", b" # fixed")]
+    old = ended(tmp_path, config=replace(CONFIG, service="till:Till", release=approved.digest))
+    say(old, Override(fix.digest, 16), "r0", "r1")
+    new, genesis = restored(old, old.backup(tmp_path / "b", old.until_checkpoint()), "second")
+    for release in (approved, fix):
+        keep(tmp_path, release)
+    earlier = "--genesis", genesis, "--earlier", old.archive(tmp_path / "old"), "--releases", tmp_path / "releases"
+    replay = "journal", "replay", new.archive(tmp_path / "new"), *earlier
+    named = f"{fix.digest}@{short_id(old.config.cluster)}:17"
+    assert f"--code {named} (stated by" in bft(*replay, code=12)
+    before, after = bft(*replay, "--code", named, code=12).split("follows from the state")
+    assert f"batches 17 to 24: executed by the code {fix.digest}" in before
+    assert f"batches 1 to 8: executed by the code {approved.digest}" in after
+
+
 # --- retired keys and revocations
 
 
 def cards(**generations: int) -> list[Card]:
     return [card(name, f"new-{name}", generations=(generations.get(name, 0),)) for name in FOUR]
+
+
+def card_files(directory: Path, **generations: int) -> list[Path]:
+    files = []
+    for each in cards(**generations):
+        files.append(directory / f"{each.member.name}.card")
+        files[-1].write_text(each.dump())
+    return files
+
+
+def cluster_file(old: Journaled, directory: Path) -> Path:
+    (directory / "cluster.toml").write_text(old.epochs.configs[0].dump())
+    return directory / "cluster.toml"
+
+
+def test_a_script_restores_the_same_files_as_the_command(tmp_path):
+    old = ended(tmp_path)
+    backup = old.backup(tmp_path / "b", 16)
+    (tmp_path / LIBRARIES).write_text("attrs\n")
+    bft("restore", backup, "--cluster", tmp_path, "--out", tmp_path / "command")
+    script = tmp_path / "script"
+    restore_alone(Sources(tmp_path, [backup]), script, MemberPlan(), Terms())
+    assert {file.name for file in script.iterdir()} == {file.name for file in (tmp_path / "command").iterdir()}
+    assert (script / LIBRARIES).read_text() == "attrs\n"
+    assert (script / RESTORED_FROM).read_text().strip() == old.config.cluster
+    assert Placement.load(script).old_namespace == "default"
 
 
 def with_new_ca_of_north(config: ClusterConfig) -> Journaled:
@@ -194,10 +244,10 @@ def with_new_ca_of_north(config: ClusterConfig) -> Journaled:
 def test_a_card_with_a_retired_key_is_refused(tmp_path, seq):
     old = with_new_ca_of_north(founded(*FOUR, threshold=3))
     files = [old.backup(tmp_path / "early", 8), old.backup(tmp_path / "late", old.seq)]
-    with open_backups(files, Epochs(old.epochs.configs[:1]), until=seq if seq > 0 else None) as found:
-        with pytest.raises(ConfigurationError, match=r"north .* retired"):
-            restore_together(found, tmp_path / "new", cards(), Terms())
-        restore_together(found, tmp_path / "new", cards(north=1), Terms(anyway=True))
+    sources = Sources(cluster_file(old, tmp_path), files, until=seq if seq > 0 else None)
+    with pytest.raises(ConfigurationError, match=r"north .* retired"):
+        restore_together(sources, tmp_path / "new", card_files(tmp_path), Terms())
+    restore_together(sources, tmp_path / "new", card_files(tmp_path, north=1), Terms(anyway=True))
 
 
 def test_retired_keys_stay_rejected_after_a_restore(tmp_path):
@@ -223,7 +273,8 @@ def test_a_restore_requires_the_revocation_lists_issued_after_the_restored_state
     if source == "backup":
         files.append(old.backup(tmp_path / "late", 16))
     archive = old.archive(tmp_path / "archive") if source == "archive" else None
-    with open_backups(files, old.epochs, until=8, archive=archive) as found:
-        with pytest.raises(ConfigurationError, match=r"north revoked certificates after batch 8.*north-1\.crl"):
-            restore_together(found, tmp_path / "new", cards(), Terms())
-        restore_together(found, tmp_path / "new", cards(), Terms(anyway=True), [tmp_path / "north-1.crl"])
+    sources = Sources(cluster_file(old, tmp_path), files, archive, until=8)
+    founders = card_files(tmp_path)
+    with pytest.raises(ConfigurationError, match=r"north revoked certificates after batch 8.*north-1\.crl"):
+        restore_together(sources, tmp_path / "new", founders, Terms())
+    restore_together(sources, tmp_path / "new", founders, Terms(anyway=True), revocations=[tmp_path / "north-1.crl"])

@@ -20,8 +20,8 @@ from bft.ops.founding.provisioning import MemberPlan, create_member, write_repli
 from bft.ops.governance.reconfiguration import _Joining, replica_directories
 from bft.ops.kubernetes.generator import generate
 from bft.ops.kubernetes.kubectl import Kubectl, Service
-from bft.ops.kubernetes.namespaces import note_restore
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
+from bft.ops.machines.placement import note_restore
 from bft.replica.first_start import prepare_volume
 from bft.replica.monitoring.status import image_status
 from bft.replica.storage.first_start import Marker, Volume

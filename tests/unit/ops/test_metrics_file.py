@@ -8,8 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from bft.cli.main import run
 from bft.client.lie_metrics import split_exposition
 from bft.client.lies import LIES, Lie, LieKind
-from bft.ops.journal.metrics import metrics_of
-from bft.ops.journal.sync import Synced
+from bft.ops.journal.sync import Synced, metrics_of
 from bft.ops.metrics_file import exporting_lies, write_metrics
 
 pytestmark = pytest.mark.usefixtures("lies")

@@ -13,9 +13,10 @@ import pytest
 from bft.errors import ConfigurationError, ExitCode
 from bft.execution.governance.releases import Override
 from bft.ops.journal.archive.reader import Archive
-from bft.ops.journal.release_choice import Code
-from bft.ops.journal.replay import Replayed, replay_archive
+from bft.ops.journal.release_choice import Code, NamedCode
+from bft.ops.journal.replay import Replayed
 from bft.ops.restore.backup import open_backups
+from bft.ops.restore.earlier_clusters import replay_journal
 from tests.unit.ops.journaled import INTERVAL, bft
 from tests.unit.ops.till import KEY_VALUE_TILL, LOWERS_PRECISION, Till, till
 
@@ -30,9 +31,9 @@ def switch(cluster: Till, release) -> None:
     cluster.add()
 
 
-def replayed(cluster: Till) -> Replayed:
+def replayed(cluster: Till, *named: NamedCode) -> Replayed:
     archive = Archive.open(cluster.archive(cluster.directory / "archive"), cluster.epochs)
-    return replay_archive(archive, releases=cluster.directory / "releases")
+    return replay_journal(archive, cluster=cluster.directory, named=named)[-1]
 
 
 def restored_root(cluster: Till) -> bytes:
@@ -73,7 +74,9 @@ def test_a_period_can_end_with_its_epoch(tmp_path):
     cluster.run(SECOND)
     cluster.add()
     cluster.say(Override(SECOND.digest, end), "r0", "r1")
-    assert [period.first for period in replayed(cluster).periods] == [1, end + 1]
+    cluster.approve_release(SECOND)
+    periods = replayed(cluster, NamedCode(SECOND.digest, end + 1)).periods
+    assert [period.first for period in periods] == [1, end + 1]
 
 
 def test_the_command_itself_imports_no_release(tmp_path):

@@ -1,4 +1,4 @@
-"""One member's statements do not decide which release a replay executes."""
+"""`bft journal releases` lists the approved releases, and the overrides that more than f replicas have stated."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -8,8 +8,7 @@ from bft.common.config import ClusterConfig
 from bft.execution.governance.releases import Override, Runs
 from bft.execution.governance.roll_call import ready_statement
 from bft.execution.governance.versions import Versions
-from bft.ops.journal.releases import Correction, ReleaseHistory, history_of
-from bft.protocol.rules.versions import NEWEST
+from bft.ops.journal.releases import ReleaseHistory, StatedOverride, history_of
 from tests.unit.replica.storage.certified_batches import CONFIG
 
 CODE = "c" * 40
@@ -34,23 +33,18 @@ def history(
 
 
 def test_a_replica_and_its_replacement_count_as_one_vote():
-    assert history((CONFIG, 3, Override(CODE, 0)), (REPLACED, 3, Override(CODE, 0))).corrections == []
+    assert history((CONFIG, 3, Override(CODE, 0)), (REPLACED, 3, Override(CODE, 0))).overrides(CONFIG) == []
 
 
-def test_a_remaining_replicas_statement_still_counts_in_the_next_epoch():
-    found = history((CONFIG, 0, Override(CODE, 64)), (REPLACED, 3, Override(CODE, 0)))
-    assert found.corrections == [Correction(CODE, since=64, stated_at=101)]
-
-
-def test_one_replica_cannot_postpone_the_beginning_of_an_override():
+def test_each_stated_beginning_of_an_override_is_listed_with_its_replicas():
     found = history((CONFIG, 3, Override(CODE, 99)), (CONFIG, 0, Override(CODE, 64)), (CONFIG, 1, Override(CODE, 64)))
-    assert found.corrections == [Correction(CODE, since=64, stated_at=101)]
+    assert found.overrides(CONFIG) == [StatedOverride(CODE, 99, 100, [3]), StatedOverride(CODE, 64, 101, [0, 1])]
 
 
-def test_one_replica_cannot_revive_an_override_that_another_has_withdrawn():
-    approved = Runs("a" * 40, Versions(NEWEST, 2))
-    found = history((CONFIG, 0, Override(CODE, 64)), (CONFIG, 0, approved), (CONFIG, 3, Override(CODE, 0)))
-    assert found.corrections == []
+def test_a_flood_of_statements_is_bounded_and_displaces_no_other_replicas(monkeypatch):
+    monkeypatch.setattr("bft.ops.journal.releases._STATEMENTS_MAX", 5)
+    found = history((CONFIG, 0, Override(CODE, 64)), *[(CONFIG, 3, Override(CODE, since)) for since in range(20)])
+    assert [len(own) for own in found.statements.values()] == [1, 5]
 
 
 def test_the_file_of_a_restored_cluster_cannot_approve_a_release():
@@ -59,4 +53,4 @@ def test_the_file_of_a_restored_cluster_cannot_approve_a_release():
 
 
 def test_a_primary_cannot_revive_an_override_by_ordering_old_statements():
-    assert history((CONFIG, 0, Override(CODE, 64)), (CONFIG, 1, Override(CODE, 64)), time_ns=10**18).corrections == []
+    assert history((CONFIG, 0, Override(CODE, 64)), time_ns=10**18).statements == {}

@@ -10,13 +10,10 @@ from random import Random
 import pytest
 
 from bft.common.releases.release import Release
-from bft.errors import ExitCode, ServiceError
 from bft.execution.governance.releases import Override
-from bft.execution.governance.versions import Versions
-from bft.ops.journal.release_choice import Code, ReleaseChoice
-from bft.ops.journal.releases import StatedReleases, history_after
+from bft.ops.journal.release_choice import Code, CodeInDoubt, NamedCode, ReleaseChoice
+from bft.ops.journal.releases import ReleaseHistory, StatedReleases
 from bft.protocol.messages import Authenticated, Batch, Request
-from bft.protocol.parameters import SECOND
 from tests.unit.execution.governance.consortium import key_of
 from tests.unit.execution.governance.statements import signed_statement
 from tests.unit.ops.journaled import INTERVAL, bft
@@ -70,85 +67,67 @@ class Scene(Till):
         self.execute(*statements)
         self.add()
 
-    def misjudged(self, checkpoint: int = 0, code: Code | None = None) -> list[int]:
-        """Return the batches for which a restore from this checkpoint would choose the wrong code."""
-        later = list(enumerate(self._executed, 1))[checkpoint:]
-        batches = [(seq, batch) for seq, (_, batch, _) in later]
-        history = history_after(checkpoint, self._executed[checkpoint][0], batches, self.epochs)
-        choice = ReleaseChoice(self.config, code or Code(), history)
-        wrong = []
-        for seq, (stated, _, release) in later:
-            if (choice.override_for(seq, stated, self.config) or stated.in_force) != release.digest:
-                wrong.append(seq)
-            choice.note(seq, stated, self.config, release)
-        return wrong
+    def questions(self, checkpoint: int = 0) -> list[NamedCode]:
+        """Follow a restore from this checkpoint, whose operator names the true code of a batch only when asked.
 
-    def restore(self, backup: Path, *options: str, code: int = 0) -> str:
-        return bft("restore", backup, "--cluster", self.directory, "--out", self.directory / "new", *options, code=code)
+        Fails if a batch would run other code than it did.  Returns the operator's answers.
+        """
+        answers: list[NamedCode] = []
+        while True:
+            try:
+                self._choose_all(checkpoint, answers)
+            except CodeInDoubt as doubt:
+                answer = NamedCode(self._executed[doubt.seq - 1][2].digest, doubt.seq)
+                assert answer not in answers
+                answers.append(answer)
+            else:
+                return answers
+
+    def _choose_all(self, checkpoint: int, answers: list[NamedCode]) -> None:
+        later = list(enumerate(self._executed, 1))[checkpoint:]
+        history = ReleaseHistory()
+        for seq, (_, batch, _) in later:
+            history.note_statements(seq, batch, self.config)
+        code = Code(folders=[self.directory / "releases"], named=answers)
+        choice = ReleaseChoice(self.config, code, history, checkpoint, self._executed[checkpoint][0], is_wary=True)
+        for seq, (stated, _, release) in later:
+            chosen = choice.release_for(seq, stated, self.config)
+            assert chosen is not None
+            assert chosen.digest == release.digest, seq
+            choice.note(seq, stated, release)
+
+    def options(self, checkpoint: int) -> list[str]:
+        return [word for answer in self.questions(checkpoint) for word in answer.option.split()]
 
 
 @both_versions
 @pytest.mark.parametrize("later", [[OLD], [NEW], [OLD, FIX]], ids=["cancelled", "replaced", "cancelled and renewed"])
-def test_repeated_statements_do_not_undo_later_ones(tmp_path, execution, later):
+def test_repeated_statements_raise_no_further_question(tmp_path, execution, later):
     scene = Scene(tmp_path, execution)
     for release in (FIX, *later):
         scene.override(release)
     scene.repeat(scene.seen[: -len(CORRECT)])
-    assert scene.misjudged() == []
+    assert [answer.code for answer in scene.questions()] == [release.digest for release in (FIX, *later)]
 
 
-@both_versions
-@pytest.mark.parametrize("count", [1, 3])
-def test_statements_from_before_the_checkpoint_and_the_switch_are_not_followed(tmp_path, execution, count):
+@pytest.mark.parametrize(("execution", "answers"), [(4, [NEW.digest]), (5, [])])
+def test_statements_from_before_the_checkpoint_raise_a_question_only_in_version_4(tmp_path, execution, answers):
     scene = Scene(tmp_path, execution)
     scene.override(FIX)
     scene.switch(NEW)
     checkpoint = scene.until_checkpoint()
-    scene.say(Override(FIX.digest, checkpoint), "r3")
-    scene.repeat(scene.seen[:count])
-    scene.declare()  # only version 4 needs this
-    scene.repeat(scene.seen[:count])
-    assert scene.misjudged(checkpoint) == []
+    scene.repeat(scene.seen)
+    assert [answer.code for answer in scene.questions(checkpoint)] == answers
 
 
-@both_versions
-def test_a_faulty_replica_cannot_renew_the_old_override_of_a_lagging_one(tmp_path, execution):
-    scene = Scene(tmp_path, execution)
-    scene.override(FIX)
-    scene.override(OLD, ("r0", "r1"))
-    scene.say(Override(FIX.digest, 0), "r3")
-    scene.add()
-    assert scene.misjudged() == []
-
-
-@both_versions
-def test_a_faulty_replica_cannot_join_an_override_that_one_operator_has_cancelled(tmp_path, execution):
-    scene = Scene(tmp_path, execution)
-    scene.say(Override(FIX.digest, 0), "r0")
-    scene.say(Override(OLD.digest, scene.seq), "r0")
-    scene.say(Override(FIX.digest, 0), "r3")
-    assert scene.misjudged() == []
-
-
-def test_statements_that_are_withheld_until_after_a_switch_are_not_followed(tmp_path):
+def test_statements_that_are_withheld_until_the_fix_is_in_force_raise_no_question_about_it(tmp_path):
     scene = Scene(tmp_path, 5)
     withheld = [signed_statement(scene, replica, Override(FIX.digest, scene.seq), scene.now_ns) for replica in CORRECT]
     scene.add()
     scene.switch(FIX)
-    scene.repeat(withheld)
-    assert scene.misjudged() == []
-    assert "equal: " in bft("journal", "replay", scene.archive(tmp_path / "archive"), "--cluster", tmp_path)
-
-
-def test_an_override_is_followed_across_the_upgrade_to_version_5(tmp_path):
-    scene = Scene(tmp_path, 4)
-    for release in (NEW, FIX):
-        scene.override(release)
-    scene.approve_release(OLD, Versions(5, 1))
-    scene.announce(OLD)
     checkpoint = scene.until_checkpoint()
-    scene.repeat(scene.seen[: len(CORRECT)])
-    assert scene.misjudged() == scene.misjudged(checkpoint) == []
+    scene.repeat(withheld)
+    assert scene.questions(checkpoint) == []
 
 
 def random_scene(directory: Path, execution: int, seed: int) -> Scene:
@@ -166,17 +145,12 @@ def random_scene(directory: Path, execution: int, seed: int) -> Scene:
     return scene
 
 
+@both_versions
 @pytest.mark.parametrize("seed", range(3))
-def test_in_version_4_random_repetitions_change_no_choice_in_a_complete_history(tmp_path, seed):
-    """A checkpoint of version 4 does not show which statements came before it, so it cannot guarantee this."""
-    assert random_scene(tmp_path, 4, seed).misjudged() == []
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_random_repetitions_change_no_choice_from_any_checkpoint(tmp_path, seed):
-    scene = random_scene(tmp_path, 5, seed)
-    for checkpoint in range(0, scene.seq, INTERVAL):
-        assert scene.misjudged(checkpoint) == [], checkpoint
+def test_after_random_repetitions_no_batch_runs_other_code_without_a_question(tmp_path, execution, seed):
+    scene = random_scene(tmp_path, execution, seed)
+    answers = [scene.questions(checkpoint) for checkpoint in range(0, scene.seq, INTERVAL)]
+    assert answers[0]
 
 
 @pytest.mark.slow
@@ -188,81 +162,7 @@ def test_a_replay_and_a_restore_reproduce_the_results_after_random_repetitions(t
             scene.switch(release)
     scene.repeat(scene.seen)
     archive = scene.archive(tmp_path / "archive")
-    assert "equal: " in bft("journal", "replay", archive, "--cluster", tmp_path)
-    assert "produced the recorded results" in scene.restore(scene.backed_up(INTERVAL), "--archive", str(archive))
-
-
-# --- the operator's consent
-
-
-def test_a_restore_follows_an_unapproved_override_only_if_the_option_names_it(tmp_path):
-    scene = Scene(tmp_path, 5)
-    scene.override(FIX)
+    assert "equal: " in bft("journal", "replay", archive, "--cluster", tmp_path, *scene.options(0))
     backup = scene.backed_up(INTERVAL)
-    refusal = scene.restore(backup, "--follow-override", NEW.digest, code=ExitCode.SERVICE)
-    assert f"--follow-override {FIX.digest}" in refusal
-    assert f"executed by the code {FIX.digest}" in scene.restore(backup, "--follow-override", FIX.digest)
-
-
-def test_a_restore_follows_an_override_that_the_last_batch_approves(tmp_path):
-    scene = Scene(tmp_path, 5)
-    scene.override(FIX)
-    scene.approve_release(FIX)
-    assert "approved it afterwards" in scene.restore(scene.backed_up(INTERVAL))
-
-
-def test_in_version_4_unanswered_repetitions_are_refused_and_can_be_ignored(tmp_path):
-    """The repetitions include the roll call that once put the fix in force, which must not pass for an approval."""
-    scene = Scene(tmp_path, 4)
-    scene.override(FIX)
-    scene.switch(FIX)
-    scene.switch(NEW)
-    checkpoint = scene.until_checkpoint()
-    scene.repeat(scene.seen)
-    backup = scene.backed_up(checkpoint)
-    assert f"--ignore-override {FIX.digest}" in scene.restore(backup, code=ExitCode.SERVICE)
-    assert FIX.digest not in scene.restore(backup, "--ignore-override", FIX.digest)
-
-
-def stalled_rollout(directory: Path, execution: int) -> tuple[Scene, int]:
-    """Replica 3 answers an expired roll call during an override, so that the statements look like a switch."""
-    scene = Scene(directory, execution)
-    scene.approve_release(NEW)
-    runs = scene.state.in_force.releases.successors[0].release
-    scene.say(runs, "r0", "r1")
-    scene.now_ns += 400 * SECOND
-    checkpoint = scene.until_checkpoint()
-    scene.run(FIX)
-    scene.add()
-    scene.say(runs, "r3")
-    scene.add()
-    scene.declare()
-    scene.add()
-    assert scene.state.in_force.approved_code == OLD.digest
-    return scene, checkpoint
-
-
-@both_versions
-def test_a_switch_that_was_only_announced_does_not_end_an_override(tmp_path, execution):
-    scene, checkpoint = stalled_rollout(tmp_path, execution)
-    assert scene.misjudged(checkpoint) == []
-
-
-@both_versions
-def test_a_switch_that_was_only_announced_does_not_silently_shorten_the_option_override(tmp_path, execution):
-    scene, checkpoint = stalled_rollout(tmp_path, execution)
-    with pytest.raises(ServiceError, match="did not happen"):
-        scene.misjudged(checkpoint, Code(override=True))
-
-
-@both_versions
-def test_a_withheld_statement_does_not_outrank_a_later_cancellation(tmp_path, execution):
-    scene = Scene(tmp_path, execution)
-    withheld = signed_statement(scene, "r2", Override(FIX.digest, scene.seq), scene.now_ns)
-    scene.override(FIX, ("r0", "r1"))
-    scene.until_checkpoint()
-    scene.override(OLD, ("r0", "r1"))
-    scene.execute(withheld)
-    scene.say(Override(FIX.digest, scene.seq), "r3")
-    scene.add()
-    assert scene.misjudged() == []
+    restore = "restore", backup, "--archive", archive, "--cluster", tmp_path, "--out", tmp_path / "new"
+    assert "produced the recorded results" in bft(*restore, *scene.options(INTERVAL))

@@ -6,7 +6,8 @@ import pytest
 
 from bft.common.proofs.journal import verify_batch
 from bft.common.releases.release import Release
-from bft.errors import ServiceError
+from bft.errors import EnvironmentFailure, ServiceError
+from bft.execution.governance.releases import Override
 from bft.execution.journal.entries import JournalEntry
 from bft.ops.progress import ignore
 from bft.ops.trial.recent_calls import RecentCalls
@@ -209,3 +210,26 @@ def test_a_hang_in_the_batches_after_the_checkpoint_fails_the_trial(tmp_path):
     cluster.add()
     with pytest.raises(ServiceError, match="after batch 9: the service's code hung for 3 s"):
         run(job_for(cluster, till())._replace(step_s=3), ignore)
+
+
+def crashed_and_overridden(directory) -> tuple[Till, Release]:
+    """The release in force cannot execute the calls after the checkpoint, which the replicas ran with a fix."""
+    cluster = Till(directory, till("os.kill(os.getpid(), 9)"))
+    fix = till("2")
+    cluster.run(fix)
+    cluster.add()
+    cluster.say(Override(fix.digest, INTERVAL), "r0", "r1")
+    return cluster, fix
+
+
+def test_the_trial_follows_the_override_of_the_members_own_replica(tmp_path):
+    cluster, fix = crashed_and_overridden(tmp_path)
+    lines: list[str] = []
+    run(job_for(cluster, fix)._replace(own_key=cluster.config.replica_keys[0]), lines.append)
+    assert lines[-1] == f"{PASSED} in the stored data or in 1 recent calls"
+
+
+def test_the_trial_does_not_follow_the_override_of_other_replicas(tmp_path):
+    cluster, fix = crashed_and_overridden(tmp_path)
+    with pytest.raises(EnvironmentFailure, match="other replicas state"):
+        run(job_for(cluster, fix)._replace(own_key=cluster.config.replica_keys[2]), ignore)

@@ -69,7 +69,6 @@ class Till(Journaled):
     def __init__(self, directory: Path, first: Release, execution: int = NEWEST) -> None:
         config = of_service(_SERVICE, release=first.digest, versions=Versions(execution, 1))
         super().__init__(config, lambda: _instance(first))
-        self.state.set_initial_versions(config.versions, first.digest)
         self.directory = directory
         directory.mkdir(exist_ok=True)
         (directory / "cluster.toml").write_text(config.dump())
@@ -98,4 +97,5 @@ class Till(Journaled):
         return say(self, subject, *replicas)
 
     def backed_up(self, checkpoint: int) -> Path:
+        (self.directory / "backup").unlink(missing_ok=True)
         return self.backup(self.directory / "backup", checkpoint, until=self.seq)

@@ -9,8 +9,7 @@ from bft.common.config.status import JournalExtent
 from bft.ops.copy import metrics as copy_metrics
 from bft.ops.copy.copier import CopyStatus
 from bft.ops.copy.writer import Head
-from bft.ops.journal.metrics import metrics_of
-from bft.ops.journal.sync import Synced
+from bft.ops.journal.sync import Synced, metrics_of
 from bft.replica.monitoring import metrics
 from tests.unit.ops.reports import up
 

@@ -25,7 +25,7 @@ from bft.protocol.contract.state_machine import StateMachine
 from bft.replica.identity import OwnIdentity
 from bft.replica.local_releases import LocalReleases
 from bft.replica.monitoring.timeline import Timeline
-from bft.replica.recovery import require_supported_version
+from bft.replica.recovery import require_executable
 from bft.replica.release_keeper import ReleaseKeeper
 from bft.replica.rounds.rounds import PausedRounds
 from bft.replica.storage.directory import DataDirectory, DirectoryLock, Recovered
@@ -78,7 +78,8 @@ class Inheritance:
         state = make_state(self.code.first_service())
         state.set_policy(cluster.policy)
         if cluster.epoch == 0 and cluster.genesis_root is None and Marker(config.first_start).is_unused:
-            require_supported_version(config, cluster.versions)  # opening the directory would use up the first start
+            # Now, because opening the directory would use up the first start.
+            require_executable(config, cluster.versions, cluster.release)
         owner = Identity(cluster.cluster, config.first_id)
         data, recovered = DataDirectory.open(
             config.data, config.first_start, owner, config.durability, limits, self.lock

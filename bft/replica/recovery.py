@@ -1,10 +1,9 @@
 """Starting a replica from the state in its data directory, or from the genesis state of a restored cluster."""
 
-from typing import Final
-
 import structlog
 
 from bft.common.config import ClusterConfig, ReplicaConfig
+from bft.common.config.cluster import KEY_VALUE
 from bft.errors import DataDirectoryError, ForeignDataError, Outdated
 from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
@@ -16,15 +15,16 @@ from bft.replica.storage.backup import read_genesis
 from bft.replica.storage.directory import DataDirectory, Recovered
 from bft.replica.storage.snapshot import Saved, SnapshotStore
 
-_UPGRADE_AND_SAVE: Final = (
-    "start the replica with it, and run `bft cluster upgrade DIR` and then `bft backup DIR --fresh --out FILE`"
-)
 _log = structlog.get_logger()
 
 
-def require_supported_version(config: ReplicaConfig, versions: Versions) -> None:
-    """Raise Outdated if the replica's data needs a retired version of execution."""
-    versions.require_not_retired(f"refusing to start (nothing was changed): {config.data}", _UPGRADE_AND_SAVE)
+def require_executable(config: ReplicaConfig, versions: Versions, release: str) -> None:
+    """Raise Outdated if the replica's data needs a retired version of execution, or names no release of its service."""
+    subject = f"refusing to start (nothing was changed): {config.data}"
+    remedy = "start the replica with it, and run `bft cluster upgrade DIR` and then `bft backup DIR --fresh --out FILE`"
+    versions.require_not_retired(subject, remedy)
+    if config.cluster.service != KEY_VALUE and not release:
+        raise Outdated(f"{subject} names no release of {config.cluster.service}; use bft 0.5 first: {remedy}")
 
 
 def set_initial_versions(cluster: ClusterConfig, state: ReplicatedState) -> None:
@@ -81,17 +81,11 @@ def recover(
 
 def _require_usable_state(config: ReplicaConfig, recovered: Recovered, state: ReplicatedState) -> None:
     """After a lost disk the replica fetches a later state, so the one that it has says nothing about the cluster."""
-    if state.release.readiness is not Readiness.NEEDS_LATER_STATE:
-        return
     versions = state.in_force.versions
-    if recovered.amnesiac or recovered.rejoining:
+    if not (recovered.amnesiac or recovered.rejoining):
+        require_executable(config, versions, state.release.code)
+    elif state.release.readiness is Readiness.NEEDS_LATER_STATE:
         _log.info("the state is too old to execute from, so a later state is needed", version=versions.bft)
-        return
-    require_supported_version(config, versions)
-    raise Outdated(
-        f"refusing to start (nothing was changed): {config.data} names no release of {config.cluster.service}; use "
-        f"bft 0.5 first: {_UPGRADE_AND_SAVE}"
-    )
 
 
 def _open(store: SnapshotStore, saved: Saved, state: ReplicatedState) -> bool:

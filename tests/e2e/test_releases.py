@@ -12,6 +12,7 @@ from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.protocol.rules.versions import NEWEST
+from bft.replica.storage.first_start import Marker
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, Found, ShopCode, call
 from tests.helpers.releases import code_digest
@@ -239,7 +240,8 @@ def test_the_approved_release_stays_active_on_new_and_restored_replicas(
 
 
 def test_a_replica_refuses_a_state_that_names_no_release(shop: ProcessCluster) -> None:
-    path = shop.replica(0) / "cluster.toml"
-    path.write_text(re.sub(rf"{SERVICE}@\w+", SERVICE, path.read_text()))
+    for path in shop.directory.rglob("cluster.toml"):
+        path.write_text(re.sub(rf"{SERVICE}@\w+", SERVICE, path.read_text()))
     said = shop.bft("cluster", "up", shop.directory, "--replica", "0", code=ExitCode.OUTDATED)
     assert f"names no release of {SERVICE}; use bft 0.5 first" in said
+    assert Marker.of(shop.replica(0)).is_unused

@@ -3,7 +3,7 @@
 import json
 import sys
 import time
-from functools import partial
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,11 +23,12 @@ from bft.cli.options import (
     key_options,
     key_protection,
     new_directory,
+    parse_behaviours,
     place_options,
     require_linux,
     settings_options,
 )
-from bft.cli.output import Group, examples, print_table, show_members, show_transfer, warn
+from bft.cli.output import Group, examples, print_json, print_table, show_members, show_transfer, shown, warn
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import plain
 from bft.errors import ExitCode
@@ -37,10 +38,7 @@ from bft.protocol.voting import Obstacle
 
 if TYPE_CHECKING:
     from bft.common.config.status import JournalExtent
-    from bft.ops.directory import ClusterDirectory
     from bft.ops.governance.approvals import Administrator
-    from bft.ops.running.lifecycle import NotReady, ReplicaStopped
-    from bft.ops.running.units import Units
     from bft.ops.status.health import Verdict
     from bft.ops.status.observation import Observation
 
@@ -213,48 +211,11 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     has put on other machines are started through ssh and systemd instead.
     """
     require_linux()
-    from bft.common.config import short_id
-    from bft.ops.running.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
-
-    cluster, units = _open_with_units(directory)
-    if units and behaviours:
-        raise click.UsageError("--behaviour requires local replicas; for other machines, see `bft bench run --hosts`")
-    try:
-        if units:
-            replicas = units.installed(replica)
-            verdict = units.bring_up(replicas, timeout_s=timeout)
-        else:
-            replicas = cluster.local if cluster.outsiders and replica is None else cluster.select(replica)
-            faults = parse_behaviours(behaviours, replicas)
-            verdict = bring_up(cluster, replica, behaviours=faults, timeout_s=timeout, report=click.echo)
-    except (ReplicaStopped, NotReady) as error:
-        _show_log(error)
-        raise
-    if cluster.config.service != KEY_VALUE:
-        from bft.ops.governance.release_upgrade import ReleaseUpgrade
-
-        ReleaseUpgrade(cluster, identity="admin", timeout_s=timeout, report=click.echo).publish_once_working()
-    if verdict is None:
-        for number in replicas:
-            click.echo(f"replica {number} answers")
-    elif verdict.is_diverged:
-        click.echo(f"cluster {short_id(cluster.config.cluster)} {verdict.summary}")
-    else:
-        click.echo(f"cluster {short_id(cluster.config.cluster)} makes progress")
-
-
-def _open_with_units(directory: Path, **options: float) -> tuple["ClusterDirectory", "Units | None"]:
-    """Open a member's directory.  If its replicas are on hosts, learn their current numbers and addresses too."""
     from bft.ops.directory import ClusterDirectory
+    from bft.ops.running.lifecycle import bring_up
 
-    cluster = ClusterDirectory.open(directory)
-    if not cluster.is_on_hosts:
-        return cluster, None
-    from bft.ops.running.units import Units
-    from bft.ops.status.observation import open_present
-
-    cluster = open_present(directory)
-    return cluster, Units(cluster, report=click.echo, **options)
+    faults = parse_behaviours(behaviours)
+    bring_up(ClusterDirectory.open(directory), replica, behaviours=faults, timeout_s=timeout, report=click.echo)
 
 
 @cluster.command(epilog=examples("bft cluster begin prod"))
@@ -326,41 +287,14 @@ def restart(
     if override and rolling:
         raise click.UsageError("--override requires --together, because all replicas must switch code at the same time")
     require_linux()
-    from bft.ops.running.lifecycle import NotReady, ReplicaStopped
-    from bft.ops.running.rolling_restart import RollingRestart, restart_rolling, restart_together
+    from bft.ops.directory import ClusterDirectory
+    from bft.ops.running.rolling_restart import restart_rolling, restart_together
 
-    cluster, units = _open_with_units(directory, grace_s=grace)
-    if cluster.is_in_pods:
-        if override:
-            raise click.UsageError("--override is not available for pods: see Repair on the manual's Kubernetes page")
-        _restart_pods(directory, replica, rolling=rolling, timeout_s=timeout)
-        return
-    try:
-        if units and rolling:
-            RollingRestart(cluster, units, timeout_s=timeout, report=click.echo).run(replica)
-        elif units:
-            units.bring_up(units.stop_for_new_code(replica, overriding=override), timeout_s=timeout)
-        elif rolling:
-            restart_rolling(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
-        else:
-            restart_together(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo, overriding=override)
-    except (ReplicaStopped, NotReady) as error:
-        _show_log(error)
-        raise
-
-
-def _restart_pods(directory: Path, replica: int | None, *, rolling: bool, timeout_s: float) -> None:
-    from bft.ops.kubernetes.rollout import Pods
-    from bft.ops.running.rolling_restart import RollingRestart, require_execution
-    from bft.ops.status.observation import open_present
-
-    cluster = open_present(directory)
-    pods = Pods(cluster, timeout_s=timeout_s)
+    cluster = ClusterDirectory.open(directory)
     if rolling:
-        RollingRestart(cluster, pods, timeout_s=timeout_s, report=click.echo).run(replica)
+        restart_rolling(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
     else:
-        pods.restart_together(replica, report=click.echo)
-        require_execution(cluster, timeout_s=timeout_s, report=click.echo)
+        restart_together(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo, overriding=override)
 
 
 @cluster.command(epilog=examples("bft cluster resume mycluster --accept-results", "bft cluster resume mycluster"))
@@ -386,17 +320,10 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
     if accept_results:
         require_linux()
     from bft.ops.running import halt
-    from bft.ops.running.lifecycle import ReplicaStopped
     from bft.ops.status.observation import open_present
 
     cluster = open_present(directory, identity)
-    try:
-        if accept_results:
-            halt.restart_accepting(cluster, timeout_s=timeout, report=click.echo)
-    except ReplicaStopped as error:
-        _show_log(error)
-        raise
-    halt.resume(cluster, identity=identity, was_restarted=accept_results, timeout_s=timeout, report=click.echo)
+    halt.resume(cluster, identity=identity, accept_results=accept_results, timeout_s=timeout, report=click.echo)
 
 
 @cluster.command(epilog=examples("bft cluster down mycluster"))
@@ -416,29 +343,13 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
     Exits with 1 if a replica that was started in some other way is still responding on this machine.
     """
     require_linux()
-    from bft.ops.running.lifecycle import is_needed, shut_down
+    from bft.ops.directory import ClusterDirectory
+    from bft.ops.running.lifecycle import shut_down
 
-    cluster, units = _open_with_units(directory, grace_s=grace)
-    was_needed = replica is not None and is_needed(cluster, replica)
-    warning = f"warning: the cluster needed replica {replica} for its quorum, so clients may have to wait"
-    if units:
-        units.stop(units.installed(replica))
-        if was_needed:
-            click.echo(warning, err=True)
-        return ExitCode.OK
-    stopped, left, outsiders = shut_down(cluster, replica, grace_s=grace)
-    if was_needed and stopped:
-        click.echo(warning, err=True)
-    for name in outsiders:
-        click.echo(f"{name} stopped; it is not part of the cluster")
-    for number, killed in stopped.items():
-        outcome = "had to be killed" if killed else "stopped"
-        click.echo(f"replica {number} {outcome}")
-    for text in left:
-        click.echo(text)
-    if not (stopped or left or outsiders):
-        click.echo("no replicas are running")
-    return ExitCode.FAILED if left else ExitCode.OK
+    done = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace, report=click.echo)
+    if done.was_needed:
+        warn(f"warning: the cluster needed replica {replica} for its quorum, so clients may have to wait")
+    return ExitCode.FAILED if done.still_running else ExitCode.OK
 
 
 @cluster.command(epilog=examples("bft cluster status mycluster", "bft cluster status mycluster --json"))
@@ -453,7 +364,6 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     request timeout. Exits with 7 if the cluster is not making progress, and otherwise with 9 if no quorum of replicas
     shares a state.
     """
-    from bft.cli.output import print_json, print_table
     from bft.ops.status.health import describe, judge_with_markers
     from bft.ops.status.observation import answers, check_certificate, observe, open_present
     from bft.ops.status.service import migration_notes, service_report
@@ -489,15 +399,8 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
 cluster.add_command(kubernetes)
 
 
-def _show_log(error: "ReplicaStopped | NotReady") -> None:
-    for line in error.log_tail:
-        click.echo(f"  | {plain(line)}", err=True)
-
-
 def _cells(observation: "Observation", verdict: "Verdict") -> list[str]:
     """Return a replica's row of the status table, which has to fit a terminal of 100 columns."""
-    from bft.cli.output import shown
-
     status = observation.status
     numbers = (status.view, status.last_executed, status.stable_checkpoint.seq)
     return [
@@ -554,11 +457,10 @@ def logs(directory: Path, replica: int | None, lines: int, follow: bool, as_json
 
     On a terminal, the output is text with times in UTC. Otherwise, it is one JSON object per line.
     """
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.running.lifecycle import read_logs
 
-    cluster, units = _open_with_units(directory)
-    read = units.read_logs if units else partial(read_logs, cluster)
-    for number, line in read(replica, lines=lines, follow=follow):
+    for number, line in read_logs(ClusterDirectory.open(directory), replica, lines=lines, follow=follow):
         record = _log_record(line) | {"replica": number}
         click.echo(_log_text(record) if sys.stdout.isatty() and not as_json else json.dumps(record))
 
@@ -768,16 +670,24 @@ def upgrade(
     For a new version of bft, first install it and restart the replicas. They continue to execute requests exactly like
     the old code until you run this command.
     """
-    from bft.ops.governance.release_upgrade import ReleaseUpgrade
-    from bft.ops.running.lifecycle import NotReady, ReplicaStopped
-    from bft.ops.status.observation import check_certificate, observe, open_present
+    from bft.ops.governance.upgrade import upgrade_cluster
+    from bft.ops.status.observation import open_present
+
+    upgrade_cluster(
+        open_present(directory, identity),
+        identity=identity,
+        without=without,
+        trial=not no_trial,
+        timeout_s=timeout,
+        report=click.echo,
+        reason=reason,
+        show=_show_versions,
+    )
+
+
+def _show_versions(seen: "Sequence[Observation]") -> None:
     from bft.ops.status.versions import claimed_code, claimed_versions
 
-    cluster = open_present(directory, identity)
-    of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)
-    of_release.start_in_force()
-    seen = observe(cluster)
-    check_certificate(cluster, seen)
     rows = []
     for observation in seen:
         if observation.reachable:
@@ -786,11 +696,6 @@ def upgrade(
             versions = ["", "no answer"]
         rows.append((str(observation.id), *versions, claimed_code(observation)[:12]))
     print_table(("replica#", "executes by", "knows", "code"), rows)
-    try:
-        of_release.upgrade(seen, without=without, trial=not no_trial)
-    except (ReplicaStopped, NotReady) as error:
-        _show_log(error)
-        raise
 
 
 @cluster.command(epilog=examples("bft cluster defragment mycluster", "bft cluster defragment mycluster --replica 2"))

@@ -199,6 +199,8 @@ def _run(program: click.Command, arguments: list[str], invocation: Invocation) -
         invocation.report_failure("interrupted", "interrupted")
         return _INTERRUPTED
     except BftError as error:
+        for line in getattr(error, "log_tail", ()):  # of a replica that did not start
+            click.echo(f"  | {plain(line)}", err=True)
         invocation.report_failure(code_of(error), _error_text(error))
         return error.exit_code
     except SystemExit as error:

@@ -4,7 +4,7 @@ import math
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
-from bft.errors import EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -316,6 +316,17 @@ def key_options(command: F) -> F:
         help="Encrypt the CA's and the administrator's keys with a passphrase, which BFT_PASSPHRASE can supply.",
     )
     return passphrase(token(command))
+
+
+def parse_behaviours(texts: Sequence[str]) -> dict[int, str]:
+    """Parse values like `0=equivocate_split@signal` into {0: "equivocate_split@signal"}.  Raises ConfigurationError."""
+    behaviours = {}
+    for text in texts:
+        number, equals, behaviour = text.partition("=")
+        if not equals or not number.isdecimal() or not behaviour:
+            raise ConfigurationError(f'invalid behaviour "{text}": expected REPLICA=NAME')
+        behaviours[int(number)] = behaviour
+    return behaviours
 
 
 def key_protection(passphrase: bool, token: str | None) -> "Protection":

@@ -14,7 +14,7 @@ import click
 from click.core import ParameterSource
 
 from bft.cli.gateways import needing_extra
-from bft.cli.options import Real
+from bft.cli.options import Real, parse_behaviours
 from bft.cli.output import examples, print_json, print_table
 from bft.errors import ConfigurationError, ExitCode
 
@@ -279,10 +279,11 @@ def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _checked_behaviours(texts: Sequence[str], sizes: Sequence[int]) -> tuple[tuple[int, str], ...]:
-    from bft.ops.running.lifecycle import parse_behaviours
+    from bft.ops.running.processes import check_behaviours
 
     try:
-        behaviours = parse_behaviours(texts, range(min(sizes)))
+        behaviours = parse_behaviours(texts)
+        check_behaviours(behaviours, range(min(sizes)))
     except ConfigurationError as error:
         raise click.BadParameter(str(error), param_hint="--behaviour") from error
     return tuple(sorted(behaviours.items()))

@@ -12,7 +12,7 @@ from click.core import ParameterSource
 from bft.common.escaping import plain
 from bft.errors import BftError, EnvironmentFailure, ExitCode
 from bft.ops.machines.placement import refuse_if_in_pods
-from bft.ops.running.lifecycle import NotReady, ReplicaStopped
+from bft.ops.running.readiness import NotReady, ReplicaStopped
 from bft.ops.status.observation import open_present
 from bft.replica.storage.scratch import scratch_directory
 from deploy.hosts import removal

@@ -8,17 +8,17 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from bft.common.config import Address, short_id
+from bft.common.config import Address
 from bft.common.config.address_overrides import ADDRESSES_FILE
 from bft.common.escaping import plain
 from bft.common.releases.kept import KEPT_RELEASES, keep, kept_at
 from bft.common.releases.release import Release
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
-from bft.ops.governance.release_upgrade import ReleaseUpgrade
 from bft.ops.machines.hosts import CURRENT
 from bft.ops.machines.service_check import RELEASES, SERVICE_LINK, check_command
 from bft.ops.progress import Report
 from bft.ops.releases import release_with
+from bft.ops.running.lifecycle import finish_start
 from bft.ops.running.rolling_restart import RollingRestart
 from bft.ops.running.units import Units
 from bft.ops.status.releases import approved_releases, release_of
@@ -297,11 +297,7 @@ class Installer:
 
     def _bring_up(self, members: Sequence[int]) -> None:
         verdict = Units(self._cluster, report=self._report).bring_up(members, timeout_s=self._timeout_s)
-        upgrade = ReleaseUpgrade(self._cluster, identity="admin", timeout_s=self._timeout_s, report=self._report)
-        upgrade.publish_once_working()
-        if verdict is not None:
-            outcome = verdict.summary if verdict.is_diverged else "makes progress"
-            self._report(f"cluster {short_id(self._cluster.config.cluster)} {outcome}")
+        finish_start(self._cluster, verdict, timeout_s=self._timeout_s, report=self._report)
 
     def _report_outdated(self, environments: dict[str, str], service: software.Service | None) -> None:
         running = [(host, each.replica) for host in self._hosts for each in host.placed if each.replica.answers]

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from bft.common.config import ReplicaEntry, load_replica
 from bft.errors import ConfigurationError
 from bft.ops.directory import ClusterDirectory, replicas_by_key
-from bft.ops.governance.reconfiguration import expected_replicas
+from bft.ops.founding.joining import expected_replicas
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
 from bft.replica.storage.first_start import Marker
 from deploy.hosts import probe

@@ -6,7 +6,6 @@ import pytest
 
 from bft.common.config import load_replica
 from bft.errors import ExitCode
-from bft.ops.kubernetes import rollout
 from bft.ops.kubernetes.kubectl import Pod
 from bft.ops.machines import launcher
 from bft.ops.machines.placement import Placement
@@ -45,8 +44,8 @@ class ProcessesAsPods:
 def in_pods(shop: ProcessCluster, monkeypatch: pytest.MonkeyPatch) -> ProcessesAsPods:
     pods = ProcessesAsPods(shop)
     Placement(in_pods=True).save(shop.directory)
-    monkeypatch.setattr(rollout, "Kubectl", lambda *_: pods)
-    monkeypatch.setattr(rollout, "pod_name", lambda entry: str(entry.id))
+    monkeypatch.setattr("bft.ops.running.pods.Kubectl", lambda *_: pods)
+    monkeypatch.setattr("bft.ops.running.pods.pod_name", lambda entry: str(entry.id))
     return pods
 
 

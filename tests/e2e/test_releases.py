@@ -9,8 +9,15 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ExitCode
+from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
+from bft.ops.governance.upgrade import upgrade_cluster
 from bft.ops.machines import launcher
+from bft.ops.running.lifecycle import bring_up
+from bft.ops.status.health import cluster_status
+from bft.ops.status.observation import observe
+from bft.ops.status.versions import versions_in_force
+from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
 from bft.replica.storage.first_start import Marker
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
@@ -245,3 +252,17 @@ def test_a_replica_refuses_a_state_that_names_no_release(shop: ProcessCluster) -
     said = shop.bft("cluster", "up", shop.directory, "--replica", "0", code=ExitCode.OUTDATED)
     assert f"names no release of {SERVICE}; use bft 0.5 first" in said
     assert Marker.of(shop.replica(0)).is_unused
+
+
+def test_a_script_publishes_the_first_release_as_the_command_does(shop: ProcessCluster):
+    cluster = ClusterDirectory.open(shop.directory)
+    bring_up(cluster, timeout_s=60)
+    wait_until(lambda: all(row["release"]["is_published"] for row in cluster_status(cluster)["replicas"]))
+
+
+def test_a_script_upgrades_a_service_as_the_command_does(shop: ProcessCluster, code: ShopCode):
+    shop.up()
+    code.install(version=2)
+    cluster = ClusterDirectory.open(shop.directory)
+    upgrade_cluster(cluster, trial=False)
+    assert versions_in_force(observe(cluster), Quorums.of(4)).service == 2

@@ -18,8 +18,7 @@ from bft.ops.directory import ClusterDirectory, replicas_by_key
 from bft.ops.free_addresses import free_base_port
 from bft.ops.progress import ignore
 from bft.ops.restore.backup import take_backup
-from bft.ops.running.lifecycle import NotReady
-from bft.ops.running.rolling_restart import require_execution
+from bft.ops.running.readiness import NotReady, require_execution
 from bft.replica.storage import data_copy
 from bft.replica.storage.records import RecordType
 from tests.e2e.harness import ROOT, ProcessCluster, kill, load, make, set_protocol, stop, wait_until

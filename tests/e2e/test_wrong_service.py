@@ -13,7 +13,7 @@ import bft
 from bft.errors import ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import launcher
-from bft.ops.running import supervisor
+from bft.ops.running import processes
 from bft.ops.status.observation import observe
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
 from tests.e2e.shop import DISCOUNT, DISCOUNTED, REFUND_LINE, REMIND_LINE, WINDOW, Found, FoundMembers, ShopCode, call
@@ -80,8 +80,9 @@ def test_a_rolling_restart_stops_at_the_first_divergence_and_can_be_reverted(
     shop = found()
     shop.up()
     monkeypatch.setenv(DISCOUNT, "10")
-    monkeypatch.setattr(supervisor, "start", sell_and_start)
-    told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
+    with monkeypatch.context() as patched:
+        patched.setattr(processes, "start", sell_and_start)
+        told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
     (first,) = re.findall(r"(?m)^replica (\d) .*stops$", told)  # any replica that is still connecting goes first
     assert re.search(
         rf"aborted: replica {first} computed .* for request \d+ of default, sell\(item='vase'\), in batch {FIRST_CALL}",

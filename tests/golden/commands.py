@@ -19,7 +19,7 @@ _DEFAULT_MAY_CHANGE: Final = {"--timeout", "--grace", "--execution"}
 # The modules with errors that are public, or that set an exit code of their own.
 _ERROR_MODULES: Final = (
     *("bft.errors", "bft.client"),
-    *("bft.ops.journal.replay", "bft.ops.governance.upgrade", "bft.ops.running.lifecycle"),
+    *("bft.ops.journal.replay", "bft.ops.governance.upgrade", "bft.ops.running.readiness"),
 )
 _VALUES: Final = {
     click.types.IntParamType: "an integer",

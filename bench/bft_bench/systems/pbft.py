@@ -22,7 +22,7 @@ from bft.errors import ApplicationError, BftError
 from bft.ops.founding.certificates import add_identity
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from bft.ops.running.lifecycle import last_message
+from bft.ops.running.readiness import last_message
 from bft.sim.behaviours.custom import FAILURE, BehaviourFailed
 from bft_bench.documents import RecordedOptions
 from bft_bench.emulation.network import proxied

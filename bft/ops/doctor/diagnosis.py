@@ -19,7 +19,6 @@ from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.index_space import lacking_index_space
 from bft.ops.doctor.stalls import is_stalled, stuck
 from bft.ops.doctor.stopped_replicas import explain_silence
-from bft.ops.governance.upgrade import next_versions
 from bft.ops.journal.reach import journal_notes, lagging_archives
 from bft.ops.moved_replicas import address_notes
 from bft.ops.status.advice import advice_for
@@ -30,7 +29,7 @@ from bft.ops.status.observation import Observation, administrator_of, answers, c
 from bft.ops.status.releases import approved_releases, release_notes
 from bft.ops.status.service import migration_notes, service_report
 from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes, throttling_notes
-from bft.ops.status.versions import NotYet, older_bft_advice
+from bft.ops.status.versions import NotYet, next_versions, older_bft_advice
 from bft.protocol import messagepack
 from bft.protocol.quorum import Quorums
 from bft_crypto.ca import REVOCATIONS_FILE, read_public

@@ -19,7 +19,7 @@ from bft.errors import BftError, EnvironmentFailure, ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import launcher
 from bft.ops.machines.hosts import units_of
-from bft.ops.running.lifecycle import ReplicaStopped, last_message
+from bft.ops.running.readiness import ReplicaStopped, last_message
 from bft.ops.running.units import Units
 from bft.ops.status.advice import advice_for
 from bft.ops.status.finding import Finding, Kind

@@ -8,7 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
-from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
+from bft.client.identity import CERTIFICATE_FILE, KEY_FILE, ClientIdentity, identity_directory, load_identity
 from bft.common.config import ClusterConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CLIENTS, OLD_CA_DIRECTORY, REPLICA_CERTIFICATE
@@ -170,6 +170,16 @@ def issue_client(
             files = [directory / f"{name}.crt"]
             replace(files[0], registry.authority.issue_client(name, public, role, days=days), mode=0o644)
         return prefix_of(registry.authority.member) + name, files
+
+
+def load_administrator(directory: Path, identity: str) -> ClientIdentity:
+    """Load an identity of a member's directory that must have an admin certificate.  Raises BftError."""
+    who = load_identity(identity_directory(directory, identity))
+    if who.subject.role is not Role.ADMIN:
+        raise ConfigurationError(
+            f"{identity} is not an administrator; specify an administrator with --as, or omit the option"
+        )
+    return who
 
 
 def read_public_key(path: Path, read: Callable[[bytes], _Key]) -> _Key:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.client.admin import AccessDenied, BadResponse, connected, discover, inspect
-from bft.client.identity import ClientIdentity, identity_directory, load_identity
+from bft.client.identity import ClientIdentity
 from bft.common.codec import Begin, Limits, MessageType, decode_body
 from bft.common.codec.sizes import STATE_PIECE
 from bft.common.config import ClusterConfig, ReplicaEntry
@@ -30,23 +30,22 @@ from bft.common.proofs.first_start import FirstStartOrder
 from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.directory import local_epochs, replicas_by_key
-from bft.ops.founding.certificates import unusable_is_misconfigured
+from bft.ops.founding.certificates import load_administrator, unusable_is_misconfigured
 from bft.ops.founding.new_cluster import joining_card
 from bft.ops.governance.approvals import administrator_key
+from bft.ops.polling import Waiting
 from bft.ops.progress import Report, ignore
-from bft.ops.running.lifecycle import NotReady
+from bft.ops.running.readiness import NotReady
 from bft.ops.status.replica_status import read_process, read_status
 from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
 from bft.replica.storage.backup import read_genesis
 from bft.replica.storage.block_file import scratch_blocks
 from bft.replica.storage.first_start import Marker
-from bft_crypto.certificates import Role
 from bft_crypto.keys import SigningKey
 
 _ANSWER_S: Final = 4.0
 _POLL_S: Final = 0.5
-_REPORT_EVERY_S: Final = 10.0
 _VOLUME_ID: Final = re.compile("[0-9a-f]{32}")
 _FAILURES: Final = (OSError, BadResponse, InvalidMessage, ValueError, RecursionError)  # when querying a replica
 
@@ -269,11 +268,7 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
     If the member has not been admitted yet, its replicas only have to confirm their first start.  It is safe to repeat
     the call.  Raises NotReady after `timeout_s`, or another BftError.
     """
-    who = load_identity(identity_directory(directory, identity))
-    if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(
-            f"{identity} is not an administrator; specify an administrator with --as, or omit the option"
-        )
+    who = load_administrator(directory, identity)
     epochs = local_epochs(directory)
 
     def open_key() -> SigningKey:
@@ -285,7 +280,7 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
 
     first_starts = FirstStarts(who, open_key, report)
     deadline = time.monotonic() + timeout_s
-    next_report = time.monotonic() + 2
+    waiting = Waiting(report, _POLL_S)
     while True:
         epochs = await discover(epochs, who)
         expected = _with_own_member(directory, epochs)
@@ -302,14 +297,11 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
             else:
                 report("your replicas are waiting to be admitted")
             return
-        waiting = "; ".join(f"replica {number}: {why}" for number, why in obstacles.items())
+        reasons = "; ".join(f"replica {number}: {why}" for number, why in obstacles.items())
         if time.monotonic() > deadline:
             advice = "check that the replicas are running and reachable from here; it is safe to run the command again"
-            raise NotReady(f"not ready after {timeout_s:g} s: {waiting}; {advice}", log_tail=())
-        if time.monotonic() > next_report:
-            report(f"waiting for {waiting}")
-            next_report = time.monotonic() + _REPORT_EVERY_S
-        await asyncio.sleep(_POLL_S)
+            raise NotReady(f"not ready after {timeout_s:g} s: {reasons}; {advice}")
+        await waiting.say(f"waiting for {reasons}")
 
 
 def _with_own_member(directory: Path, epochs: Epochs) -> ClusterConfig:
@@ -353,6 +345,5 @@ def _check_for_lost_volumes(cluster: ClusterConfig, own: Mapping[int, Path], pos
     if len(lost) > quorums.n - quorums.quorum:
         raise NotReady(
             f"no first start is possible for replica {', '.join(lost)}: each has started before and has since lost its "
-            "volume; reattach the old volumes, or restore a backup as a new cluster",
-            log_tail=(),
+            "volume; reattach the old volumes, or restore a backup as a new cluster"
         )

@@ -13,15 +13,12 @@ from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
 
-import tomli_w
-
 from bft.client import NotAuthorised
 from bft.client.admin import BadResponse, StateReader, inspect
 from bft.client.identity import load_identity
 from bft.common.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.common.config.cards import CardReplica
-from bft.common.config.table import Table, read_toml
-from bft.common.escaping import plain
+from bft.common.config.table import read_toml
 from bft.common.net.tcp import explain
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import KNOWN_EPOCHS
@@ -32,9 +29,10 @@ from bft.execution.state.blocks import Blocks
 from bft.execution.state.remnants import Remnants
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.descriptions.commands import identifier
-from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, local_epochs, replica_directory, replicas_by_key
+from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replica_directory, replicas_by_key
 from bft.ops.founding.certificates import CertificateRegistry
-from bft.ops.founding.new_cluster import joining_card, settle
+from bft.ops.founding.joining import JOINING_FILE, Joining
+from bft.ops.founding.new_cluster import settle
 from bft.ops.founding.provisioning import (
     MemberPlan,
     addresses_from,
@@ -51,11 +49,12 @@ from bft.ops.machines import launcher
 from bft.ops.machines.hosts import Unit, forget_directory, load_directories
 from bft.ops.machines.placement import Placement
 from bft.ops.moved_replicas import check_destination, copy_overrides, keep_listen_addresses, proposed_peer
-from bft.ops.progress import Report, TransferProgress, ignore
+from bft.ops.polling import Waiting
+from bft.ops.progress import TransferProgress, ignore
 from bft.ops.releases import check_installed
-from bft.ops.running.lifecycle import check_running
+from bft.ops.running.processes import check_running
 from bft.ops.status.health import judge
-from bft.ops.status.observation import Observation, observe
+from bft.ops.status.observation import Observation
 from bft.ops.status.releases import approved_releases
 from bft.ops.status.replica_status import read_process
 from bft.ops.status.versions import require_supported_version, versions_in_force
@@ -64,11 +63,8 @@ from bft.replica.storage.backup import open_certificate, write_genesis
 from bft.replica.storage.block_file import scratch_blocks
 from bft_crypto import files
 
-_POLL_S: Final = 0.1
-_REPORT_EVERY_S: Final = 10.0
 _FETCH_STALLED_S: Final = 90.0  # a replica asks for the missing parts of its journal at least once a minute
 _LEFT: Final = "left"  # the files of replicas that were replaced or removed
-_JOINING: Final = "joining.toml"  # describes the replica being added, whose directory may have moved to its machine
 
 
 class Site(NamedTuple):
@@ -80,53 +76,10 @@ class Site(NamedTuple):
     base_port: int | None = None
     listen: str | None = None  #: None means that the replica listens on `host`
 
-
-class _Joining(NamedTuple):
-    offer: CardReplica
-    replaces: bytes  # the key of the replica that leaves, or empty if none does
-    base_port: int  # as requested, or 0 for any port
-    listen: str  # the address that the replica listens on
-
-    @classmethod
-    def load(cls, directory: Path) -> "_Joining | None":
-        path = directory / _JOINING
-        if not path.exists():
-            return None
-        table = Table(read_toml(path), str(path), (*CardReplica._fields, "replaces", "base_port", "listen"))
-        return cls(CardReplica.read(table), table.hex("replaces"), table.integer("base_port"), table.text("listen"))
-
-    def save(self, directory: Path) -> None:
-        asked = {"replaces": self.replaces.hex(), "base_port": self.base_port, "listen": self.listen}
-        files.replace(directory / _JOINING, tomli_w.dumps({**self.offer.document(), **asked}).encode(), mode=0o644)
-
-    def is_at(self, site: Site) -> bool:
-        """Check whether a repeated command refers to this replica without changing its location."""
-        own = Site(self.offer.peer.host, self.base_port, self.listen)
-        return all(asked in (None, known) for asked, known in zip(site, own, strict=True))
-
-
-def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
-    """Return the directory of each of the `expected_replicas` whose files are in `directory`."""
-    paths = replicas_by_key(directory)
-    return {entry: paths[entry.public_key] for entry in expected_replicas(directory) if entry.public_key in paths}
-
-
-def expected_replicas(directory: Path) -> list[ReplicaEntry]:
-    """Return the cluster's replicas, including those that this member is about to add, instead of any they replace.
-
-    Raises ConfigurationError or EnvironmentFailure.
-    """
-    epochs = local_epochs(directory)
-    cluster = epochs.current
-    replicas = list(cluster.replicas)
-    joining = _Joining.load(directory)
-    if joining is not None and joining.offer.public_key not in cluster.replica_keys:
-        number = cluster.number_of(joining.replaces)
-        number = len(replicas) if number is None else number
-        replicas[number : number + 1] = [joining.offer.entry(number, "")]
-    elif card := joining_card(directory, epochs):
-        replicas = list(MemberChange(1, card=card).replicas_after(cluster))  # the member itself is new
-    return replicas
+    def admits(self, joining: Joining) -> bool:
+        """Check whether a repeated command refers to the joining replica without changing its location."""
+        own = Site(joining.offer.peer.host, joining.base_port, joining.listen)
+        return all(asked in (None, known) for asked, known in zip(self, own, strict=True))
 
 
 class OwnReplicas:
@@ -237,7 +190,7 @@ class OwnReplicas:
     async def cancel(self) -> bool:
         """Cancel the addition of a replica.  Return False if no replica is being added."""
         await self._finish_interrupted()
-        joining = _Joining.load(self._directory)
+        joining = Joining.load(self._directory)
         if joining is None:
             return False
         for proposal in await self._own.own_proposals(CommandKind.MEMBERS):
@@ -247,15 +200,15 @@ class OwnReplicas:
                 others = f"the other members must also run `bft reject {identifier(proposal)}`"
                 raise InvalidArgument(f"cannot cancel the new replica yet: {others}; then run this command again")
         await self._set_aside(joining.offer.public_key)
-        (self._directory / _JOINING).unlink()
+        (self._directory / JOINING_FILE).unlink()
         return True
 
     # --- adding a replica
 
     async def _add(self, replaces: bytes, site: Site) -> None:
         cluster = self._own.cluster
-        joining = _Joining.load(self._directory)
-        if joining is not None and (joining.replaces != replaces or not joining.is_at(site)):
+        joining = Joining.load(self._directory)
+        if joining is not None and (joining.replaces != replaces or not site.admits(joining)):
             self._report(f"abandoning the new replica at {joining.offer.peer}")
             await self.cancel()
             joining = None
@@ -266,7 +219,7 @@ class OwnReplicas:
         if joining is None:
             peer = self._place(site, without=replaces)
             offer = await self._make(peer, site.listen, replaces)
-            joining = _Joining(offer, replaces, site.base_port or 0, site.listen or peer.host)
+            joining = Joining(offer, replaces, site.base_port or 0, site.listen or peer.host)
             joining.save(self._directory)
         offer = joining.offer
         path = replicas_by_key(self._directory).get(joining.offer.public_key)
@@ -280,7 +233,7 @@ class OwnReplicas:
 
         if path is not None and launch is None:
             self._report(self._how_to_start(path, offer))
-        waiting = _Waiting(self._report)
+        waiting = Waiting(self._report)
         while isinstance(answer := await self._ask_newcomer(change, offer), str):
             check_newcomer("nothing was changed (run the command again, or with --cancel) because the new replica")
             await waiting.say(f"waiting for the new replica at {offer.client}: {answer}")
@@ -308,7 +261,7 @@ class OwnReplicas:
     async def _order_first_start(self, change: MemberChange, offer: CardReplica, path: Path) -> None:
         """Authorise the first start of a newcomer that runs without its marker, for example in a pod."""
         first_starts = FirstStarts(self._identity, lambda: self._own.key, self._report)
-        waiting = _Waiting(self._report)
+        waiting = Waiting(self._report)
         while True:
             expected = self._with_newcomer(change)
             number = expected.replica_keys.index(offer.public_key)
@@ -323,7 +276,7 @@ class OwnReplicas:
 
     async def _finish_interrupted(self) -> int | None:
         """If the replica that was being added has joined the cluster, update the files and return its number."""
-        joining = _Joining.load(self._directory)
+        joining = Joining.load(self._directory)
         number = None if joining is None else self._own.cluster.number_of(joining.offer.public_key)
         if joining is None or number is None:
             return None
@@ -336,7 +289,7 @@ class OwnReplicas:
         if path is not None and not usual.exists():
             await asyncio.to_thread(launcher.stop, [path])
             path = path.rename(usual)
-        (self._directory / _JOINING).unlink()
+        (self._directory / JOINING_FILE).unlink()
         await self._wait_until_working(key, path, launcher.start(path) if path is not None and is_here else None)
         return number
 
@@ -436,15 +389,15 @@ class OwnReplicas:
 
     async def _observe(self) -> tuple[list[Observation], bool, set[bytes]]:
         """Return the observations, whether the cluster makes progress, and the keys of the replicas that vote."""
-        cluster = ClusterDirectory(self._directory, self._own.cluster)
-        observations = await asyncio.to_thread(observe, cluster)
-        verdict = judge(observations, cluster.config.parameters)
-        working = {cluster.config.replica_keys[replica] for replica in verdict.participation.voting}
+        cluster = self._own.cluster
+        observations = await self._own.observe()
+        verdict = judge(observations, cluster.parameters)
+        working = {cluster.replica_keys[replica] for replica in verdict.participation.voting}
         return observations, verdict.progress, working
 
     async def _wait_for_others(self, *, without: Collection[bytes], needed: int, joining: int = 0) -> list[Observation]:
         """Wait until a cluster of `needed` replicas would work with the `joining` ones and those that stay."""
-        waiting = _Waiting(self._report)
+        waiting = Waiting(self._report)
         quorum = Quorums.of(max(needed, 1)).quorum
         while True:
             observations, progress, working = await self._observe()
@@ -458,7 +411,7 @@ class OwnReplicas:
         leaving = self._own.cluster.number_of(without)
         if leaving is None:
             return
-        waiting = _Waiting(self._report)
+        waiting = Waiting(self._report)
         before = None
         deadline = 0.0
         while warning := endangered(observations := (await self._observe())[0], [leaving], n=needed):
@@ -475,7 +428,7 @@ class OwnReplicas:
             )
 
     async def _wait_until_working(self, key: bytes, path: Path | None, launch: launcher.Launch | None) -> None:
-        waiting = _Waiting(self._report)
+        waiting = Waiting(self._report)
         while True:
             observations, _, working = await self._observe()
             number = self._own.cluster.number_of(key)
@@ -497,20 +450,6 @@ class OwnReplicas:
             place.parent.mkdir(mode=0o700, exist_ok=True)
             shutil.rmtree(place, ignore_errors=True)
             path.rename(place)
-
-
-class _Waiting:
-    """Pauses a polling loop, and reports the reason for the wait after two seconds and then periodically."""
-
-    def __init__(self, report: Report) -> None:
-        self._report = report
-        self._next = time.monotonic() + 2
-
-    async def say(self, text: str) -> None:
-        if time.monotonic() >= self._next:
-            self._report(plain(text))
-            self._next = time.monotonic() + _REPORT_EVERY_S
-        await asyncio.sleep(_POLL_S)
 
 
 class _Installed(NamedTuple):

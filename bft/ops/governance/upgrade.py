@@ -1,22 +1,26 @@
-"""Switches all replicas of the key-value store to a newer version of execution, starting at the same batch."""
+"""Switches all replicas to a newer version of execution or of their service, starting at the same batch."""
 
 import asyncio
-import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Final
 
+from bft.common.config.cluster import KEY_VALUE
 from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.ops.directory import ClusterDirectory
-from bft.ops.governance.approvals import Administrator
+from bft.ops.governance.approvals import Administrator, OpenAdministrator
+from bft.ops.governance.release_upgrade import ReleaseUpgrade
+from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
 from bft.ops.status.advice import advice_for
-from bft.ops.status.observation import Observation, observe
+from bft.ops.status.observation import Observation, check_certificate, observe
 from bft.ops.status.versions import (
     NotYet,
     claimed_versions,
+    next_versions,
     older_bft_advice,
-    versions_in_force,
+    require_supported_version,
 )
 from bft.protocol.quorum import Quorums
 
@@ -25,26 +29,58 @@ _POLL_S: Final = 0.2
 
 def upgrade_cluster(
     cluster: ClusterDirectory,
-    observations: Sequence[Observation],
     *,
     identity: str = "admin",
     without: Collection[int] = (),
+    trial: bool = True,
     timeout_s: float = 60.0,
     report: Report = ignore,
     reason: str = "",
+    show: Callable[[Sequence[Observation]], None] = ignore,
 ) -> None:
-    """Switch, one version at a time, to the newest version that the observed replicas support.
+    """Switch to the newest version of execution that the replicas support, and to the installed release of a service.
 
-    Does not wait for the replicas in `without`.  Raises NotYet or another BftError.
+    Does not wait for the replicas in `without`.  With `trial`, a release is first tried on a copy of the data.  `show`
+    receives the replicas' statuses before the upgrade.  Raises NotYet or another BftError.
     """
-    quorums = Quorums.of(len(cluster.config.replicas))
+    administrator = partial(
+        Administrator.open, cluster.directory, identity=identity, timeout_s=timeout_s, report=report, reason=reason
+    )
+    of_release = ReleaseUpgrade(cluster, administrator, identity=identity, timeout_s=timeout_s, report=report)
+    of_release.start_in_force()
+    observations = observe(cluster)
+    check_certificate(cluster, observations)
+    show(observations)
+    require_supported_version(observations, Quorums.of(len(observations)))
+    if cluster.config.service == KEY_VALUE:
+        _upgrade_store(cluster, observations, administrator, without=without, timeout_s=timeout_s, report=report)
+    else:
+        of_release.run(observations, without=without, trial=trial)
+
+
+def _upgrade_store(
+    cluster: ClusterDirectory,
+    observations: Sequence[Observation],
+    administrator: OpenAdministrator,
+    *,
+    without: Collection[int],
+    timeout_s: float,
+    report: Report,
+) -> None:
+    """Upgrade the key-value store, one version at a time."""
+
+    async def enact(versions: Versions) -> None:
+        async with administrator() as own:
+            await own.enact(CommandKind.UPGRADE, UpgradeCommand(versions).encode())
+
+    quorums = Quorums.of(len(observations))
     wanted = next_versions(observations, quorums, without=without)
     if wanted is None:
         if advice := older_bft_advice(advice_for(cluster), observations, quorums):
             raise NotYet(f"nothing was changed: {advice}")
         report("nothing to do: the replicas support no newer version")
     while wanted is not None:
-        _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report, reason=reason)
+        asyncio.run(enact(wanted))
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
         behind = [o.id for o in observations if o.reachable and _is_before(o, wanted)]
         for replica in behind:
@@ -57,69 +93,20 @@ def upgrade_cluster(
             report(f"replica {o.id} does not answer; it needs the new version too")
 
 
-def next_versions(
-    observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
-) -> Versions | None:
-    """Return the versions to switch to next, or None if the replicas support no newer ones.
-
-    Up to f replicas may lie, so a version is considered in force, or supported, only if f+1 replicas say so.  Replicas
-    that are proven faulty are not waited for.  Raises NotYet unless all other replicas that answer, and at least a
-    quorum, support the next versions.
-    """
-    convicted = {proof.accused for o in observations for proof in o.proofs}
-    claims = {o.id: claimed_versions(o) for o in observations if o.reachable}
-    if len(claims) < quorums.quorum:
-        raise NotYet(
-            f"only {len(claims)} of {quorums.n} replicas answer, but {quorums.quorum} are required; start the others"
-        )
-    in_force = versions_in_force(observations, quorums)
-    bft = quorums.vouched([known.bft for _, known in claims.values()])
-    service = quorums.vouched([known.service for _, known in claims.values()])
-    wanted = Versions(
-        in_force.bft + 1 if bft > in_force.bft else in_force.bft,
-        in_force.service + 1 if service > in_force.service else in_force.service,
-    )
-    if wanted == in_force:
-        return None
-    ready = [replica for replica, (_, known) in claims.items() if known.includes(wanted)]
-    missing = sorted(claims.keys() - {*ready, *convicted, *without})
-    if missing or len(ready) < quorums.quorum:
-        names = ", ".join(map(str, missing or sorted(claims.keys() - {*ready})))
-        raise NotYet(
-            f"nothing was changed: version {wanted} is unknown to replica {names}; install the new version there and "
-            "restart with `bft cluster restart`, or pass --without N to skip a faulty replica"
-        )
-    return wanted
-
-
-def _submit(
-    cluster: ClusterDirectory, identity: str, wanted: Versions, *, timeout_s: float, report: Report, reason: str
-) -> None:
-    async def send() -> None:
-        async with Administrator.open(
-            cluster.directory, identity=identity, timeout_s=timeout_s, report=report, reason=reason
-        ) as own:
-            await own.enact(CommandKind.UPGRADE, UpgradeCommand(wanted).encode())
-
-    asyncio.run(send())
-
-
 def _wait(
     cluster: ClusterDirectory, wanted: Versions, *, without: Collection[int], timeout_s: float
 ) -> Sequence[Observation]:
     """Wait until all replicas that answer have executed the admin command."""
-    until = time.monotonic() + timeout_s
-    while True:
+    behind = []
+    for _ in polling(timeout_s, _POLL_S):
         observations = observe(cluster)
         behind = [o.id for o in observations if o.reachable and o.id not in without and _is_before(o, wanted)]
         if not behind:
             return observations
-        if time.monotonic() > until:
-            raise NotYet(
-                f"the admin command to switch to version {wanted} was applied, but replica "
-                f"{', '.join(map(str, behind))} has not executed it yet; run `bft doctor` for details"
-            )
-        time.sleep(_POLL_S)
+    raise NotYet(
+        f"the admin command to switch to version {wanted} was applied, but replica {', '.join(map(str, behind))} has "
+        "not executed it yet; run `bft doctor` for details"
+    )
 
 
 def _is_before(observation: Observation, wanted: Versions) -> bool:

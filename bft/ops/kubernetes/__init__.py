@@ -1,1 +1,1 @@
-"""Runs a member's replicas on Kubernetes: generates the objects, chooses their namespace, and restarts pods."""
+"""Runs a member's replicas on Kubernetes: generates the objects, chooses their namespace, and calls kubectl."""

@@ -11,8 +11,8 @@ from bft.common.config.address_overrides import ADDRESSES_FILE
 from bft.common.config.replica import MEMBER_CARD
 from bft.common.proofs.epochs import KNOWN_EPOCHS
 from bft.ops.directory import CLUSTER_FILE, local_epochs
+from bft.ops.founding.joining import replica_directories
 from bft.ops.founding.new_cluster import joining_card
-from bft.ops.governance.reconfiguration import replica_directories
 from bft.ops.kubernetes.clients import ClientObjects, GatewayFiles
 from bft.ops.kubernetes.kustomize import write_base
 from bft.ops.kubernetes.namespaces import choose_namespace, confirm_namespace

@@ -5,18 +5,18 @@ import time
 from typing import Final
 
 from bft.client.admin import BadResponse, connected
-from bft.client.identity import ClientIdentity, identity_directory, load_identity
+from bft.client.identity import ClientIdentity
 from bft.common.codec import Defragment
 from bft.common.config import ClusterConfig
 from bft.common.config.status import ReportedStatus
 from bft.common.escaping import plain
 from bft.common.net.tcp import explain
-from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument, InvalidMessage
+from bft.errors import EnvironmentFailure, InvalidArgument, InvalidMessage
 from bft.ops.checkpoints import reach_checkpoint
 from bft.ops.directory import ClusterDirectory
+from bft.ops.founding.certificates import load_administrator
 from bft.ops.progress import Report, ignore
 from bft.ops.status.replica_status import read_status
-from bft_crypto.certificates import Role
 
 _POLL_S: Final = 0.2
 _NO_GAIN: Final = "has almost no space to free (deleted data is kept until it leaves the history)"
@@ -36,12 +36,8 @@ def defragment(
     Stops at the first replica that fails or takes longer than `timeout_s`, and raises a BftError that lists the
     remaining replicas.
     """
-    who = load_identity(identity_directory(cluster.directory, identity))
+    who = load_administrator(cluster.directory, identity)
     config = cluster.config
-    if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(
-            f"{identity} is not an administrator; specify an administrator with --as, or omit the option"
-        )
     own = [entry.id for entry in config.replicas if entry.member == who.subject.member]
     if only is not None and only not in own:
         raise InvalidArgument(f"replica {only} is not among your member's replicas: {_listed(own)}")

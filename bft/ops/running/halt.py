@@ -13,21 +13,22 @@ from typing import Final
 
 from bft.client import connect
 from bft.client.admin import BadResponse, ask_for_json
-from bft.client.identity import ClientIdentity, identity_directory, load_identity
+from bft.client.identity import ClientIdentity
 from bft.common.codec import Resume
 from bft.common.net import resolver
-from bft.errors import BftError, ConfigurationError, InvalidMessage
+from bft.errors import BftError, InvalidMessage
 from bft.ops.directory import ClusterDirectory
-from bft.ops.machines import launcher
+from bft.ops.founding.certificates import load_administrator
+from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
-from bft.ops.running.lifecycle import NotReady, check_alive, check_settings, start
-from bft.ops.running.repair import accept_results
-from bft.ops.running.rolling_restart import override_all, release_to_override, require_execution
-from bft.ops.running.units import Units
+from bft.ops.running.lifecycle import runner_of
+from bft.ops.running.readiness import (
+    NotReady,
+    require_execution,
+)
 from bft.ops.status.advice import advice_for
 from bft.ops.status.observation import check_certificate, observe
 from bft.protocol.quorum import Quorums
-from bft_crypto.certificates import Role
 
 _POLL_S: Final = 0.3
 _STEP_S: Final = 2.0
@@ -35,56 +36,30 @@ _GRACE_S: Final = 10.0
 _WAIT_MAX_S: Final = 2.0  # for a checkpoint that has just been taken to become stable
 
 
-def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore) -> None:
-    """Restart the member's replicas, accepting any results of their replay, and wait until they answer.
-
-    Raises BftError.
-    """
-    if cluster.is_on_hosts:
-        units = Units(cluster, grace_s=_GRACE_S, report=report)
-        units.start(units.stop_for_new_code(None, overriding=True, accepting=True), timeout_s=timeout_s)
-        return
-    replicas = cluster.select(None)
-    check_settings(cluster, replicas)
-    earlier = observe(cluster, needs_root=True)
-    unapproved = release_to_override(cluster, replicas, earlier, is_allowed=True)
-    launcher.stop([cluster.replica(replica) for replica in replicas], grace_s=_GRACE_S)
-    if unapproved is not None:
-        override_all(cluster, replicas, unapproved, earlier, report)
-    for replica in replicas:
-        accept_results(cluster.replica(replica))
-    launches = {replica: start(cluster, replica) for replica in replicas}
-    until = time.monotonic() + timeout_s
-    while silent := [o.id for o in observe(cluster, replicas) if not o.reachable]:
-        for replica, launch in launches.items():
-            check_alive(cluster, replica, launch)
-        if time.monotonic() > until:
-            text = f"replica {silent[0]} does not answer after {timeout_s:g} s; run `bft doctor` for details"
-            raise NotReady(text, log_tail=())
-        time.sleep(_POLL_S)
-    for replica in replicas:
-        report(f"replica {replica} has re-executed the batches since its last checkpoint with the installed code")
-
-
 def resume(
     cluster: ClusterDirectory,
     *,
     identity: str = "admin",
-    was_restarted: bool = False,
+    accept_results: bool = False,
     timeout_s: float,
     report: Report = ignore,
 ) -> None:
-    """Resume a halted cluster, and wait until it has executed a new request.  Raises NotReady or another BftError."""
-    who = load_identity(identity_directory(cluster.directory, identity))
+    """Resume a halted cluster, and wait until it has executed a new request.
+
+    With `accept_results`, first restart the member's replicas with the installed code, even if it is not approved, and
+    let them accept any results of their replay.  Raises NotReady or another BftError.
+    """
+    who = load_administrator(cluster.directory, identity)
+    if accept_results:
+        runner = runner_of(cluster, grace_s=_GRACE_S, report=report)
+        replicas = runner.stop_for_new_code(None, overriding=True, accepting=True)
+        for replica in runner.start(replicas, timeout_s=timeout_s):
+            report(f"replica {replica} has re-executed the batches since its last checkpoint with the installed code")
     parameters = cluster.config.parameters
-    if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(
-            f"{identity} is not an administrator; specify an administrator with --as, or omit the option"
-        )
     quorums = Quorums.of(parameters.n)
     began = time.monotonic()
     reported = ""
-    while True:
+    for _ in polling(timeout_s, _POLL_S):
         observations = observe(cluster, needs_root=True)
         check_certificate(cluster, observations)
         answering = [o for o in observations if o.reachable]
@@ -96,7 +71,7 @@ def resume(
         reached = quorums.vouched([o.status.last_executed for o in observations])
         if reached < stable + parameters.checkpoint_interval and (agreeing >= quorums.quorum or not is_split):
             require_execution(cluster, timeout_s=timeout_s, report=report)
-            outcome = "has resumed" if was_restarted or reported else "is not halted"
+            outcome = "has resumed" if accept_results or reported else "is not halted"
             report(f"the cluster {outcome}: checkpoint {stable} is stable")
             return
         if agreeing < quorums.quorum:
@@ -114,12 +89,10 @@ def resume(
                 f"{quorums.quorum} replicas have to vote for checkpoint {executed}; each member must run this command"
             )
             asyncio.run(_release(cluster, who, root))
-        if time.monotonic() > began + timeout_s:
-            raise NotReady(f"the cluster has not resumed: {waiting}", log_tail=())
         if waiting != reported:
             reported = waiting
             report(f"waiting: {waiting}")
-        time.sleep(_POLL_S)
+    raise NotReady(f"the cluster has not resumed: {reported}")
 
 
 async def _order_batches(cluster: ClusterDirectory, identity: str, count: int) -> None:

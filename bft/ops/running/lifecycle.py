@@ -1,62 +1,41 @@
-"""Starts and stops the local replicas, waits until the cluster works, and reads the replicas' logs."""
+"""Starts and stops a member's replicas, on this machine or on hosts, and reads their logs."""
 
-import json
-import time
-from collections.abc import Iterator, Mapping, Sequence
-from importlib import import_module
-from pathlib import Path
-from shlex import quote
+import asyncio
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from bft.common.config import Address, load_cluster, load_replica
-from bft.common.config.first_values import first_values
-from bft.common.config.status import PeerLink
-from bft.common.escaping import plain
-from bft.common.net.greeting import differences_between
-from bft.common.proofs.epochs import load_epochs
-from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed, ServiceError
-from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
-from bft.ops.machines import launcher
-from bft.ops.machines.placement import refuse_if_in_pods
+from bft.client import connect
+from bft.client.admin import Admin
+from bft.common.config import short_id
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.releases.kept import keep
+from bft.errors import BftError, InvalidArgument
+from bft.ops.directory import ClusterDirectory
+from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
-from bft.ops.status.advice import advice_for
+from bft.ops.releases import release_with
+from bft.ops.running.processes import Processes
+from bft.ops.running.units import Units
 from bft.ops.status.health import Verdict, judge
-from bft.ops.status.observation import Observation, fetch_json, observe
-from bft.ops.status.releases import (
-    approved_releases,
-    is_idle_for_release,
-    is_stranded,
-    release_findings,
-    unused_releases,
-)
-from bft.ops.status.replica_status import read_process
+from bft.ops.status.observation import observe, open_present
+from bft.ops.status.releases import Approved, approved_releases
 from bft.protocol.quorum import Quorums
 
-BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator
 _POLL_S: Final = 0.1
-TAIL_LINES: Final = 12
+_SETTLING_S: Final = 3.0  # for replicas that have just started to connect to each other
 
 
-class ReplicaStopped(BftError):
-    """A replica exited while the cluster was starting.  The exception carries its exit code and last log lines."""
-
-    def __init__(self, text: str, *, code: int | None, log_tail: Sequence[str]) -> None:
-        super().__init__(text)
-        self.log_tail = log_tail
-        try:
-            self.exit_code = ExitCode(code) if code else ExitCode.FAILED
-        except ValueError:
-            self.exit_code = ExitCode.FAILED
+def located(cluster: ClusterDirectory) -> ClusterDirectory:
+    """Return the cluster with the current numbers and addresses of the replicas, if they do not run from here."""
+    if cluster.is_on_hosts or cluster.is_in_pods:
+        return open_present(cluster.directory, cluster.administrator)
+    return cluster
 
 
-class NotReady(BftError):
-    """The replicas are running, but the cluster did not become able to execute requests in time."""
-
-    exit_code = ExitCode.UNAVAILABLE
-
-    def __init__(self, text: str, *, log_tail: Sequence[str]) -> None:
-        super().__init__(text)
-        self.log_tail = log_tail
+def runner_of(cluster: ClusterDirectory, *, grace_s: float = 20.0, report: Report = ignore) -> Processes | Units:
+    """Return what starts and stops the replicas of a `located` cluster.  For pods, its methods raise an error."""
+    kind = Units if cluster.is_on_hosts else Processes
+    return kind(cluster, grace_s=grace_s, report=report)
 
 
 def bring_up(
@@ -68,126 +47,70 @@ def bring_up(
     report: Report = ignore,
     environment: Mapping[str, str] | None = None,
 ) -> Verdict | None:
-    """Start `replica`, or all local replicas, and wait until each answers.  Running replicas are left alone.
+    """Start `replica`, or all of the member's replicas, and wait until each answers.  Running ones are left alone.
 
-    If this starts all replicas of the cluster, it also waits until the cluster makes progress.  `environment` is added
-    to the replicas' environment.  Raises ConfigurationError, EnvironmentFailure, Removed, ReplicaStopped, NotReady or
-    ServiceError.
+    If this starts all replicas of the cluster, it also waits until the cluster makes progress.  Once a new cluster
+    works, its first release is published in the journal.  `environment` is added to that of local replicas.
+    Raises ConfigurationError, EnvironmentFailure, InvalidArgument, Removed, ReplicaStopped, NotReady or ServiceError.
     """
-    refuse_if_in_pods(cluster.directory)
-    if replica is None and not (cluster.local or cluster.is_on_hosts) and _start_joining(cluster, report):
-        return None
-    replicas = cluster.select(replica)
-    check_settings(cluster, replicas)
-    if cluster.config.unused_edit:
-        report(f"warning: {cluster.config.unused_edit}")
-    launches = {}
-    for number in replicas:
-        launch = start(cluster, number, (behaviours or {}).get(number), environment)
-        launches[number] = launch
-        state = "is already running" if launch.already_running else "started"
-        report(f"replica {number} {state}, pid {launch.process.pid}")
-    n = len(cluster.config.replicas)
-    is_whole = len(replicas) == n  # otherwise the other replicas may be down
-    peers_needed = Quorums.of(n).quorum - 1 if is_whole else 0
-    deadline = time.monotonic() + timeout_s
-    while True:
-        for number, launch in launches.items():
-            check_alive(cluster, number, launch)
-        observations = observe(cluster, replicas)
-        waiting = still_waiting(observations, peers_needed, launches)
-        verdict = judge(observations, cluster.config.parameters) if is_whole else None
-        is_behind = not waiting and check_release(cluster, observations)
-        if not waiting and (verdict is None or verdict.progress):
-            _report_releases(observations, report, is_behind=is_behind)
-            return verdict
-        now = ClusterDirectory.open(cluster.directory) if waiting else cluster
-        if now.config.epoch > cluster.config.epoch:
-            report(f"the membership has changed in the meantime; the cluster is now in epoch {now.config.epoch}")
-            if not any(cluster.config.replica_keys[number] in now.config.replica_keys for number in replicas):
-                raise Removed(
-                    f"replica {replicas[0]} was replaced or removed while it was down; it will exit automatically, and "
-                    "its files can be deleted"
-                )
-            same = None if replica is None else now.config.number_of(cluster.config.replica_keys[replica])
-            return bring_up(now, same, timeout_s=deadline - time.monotonic(), report=report, environment=environment)
-        if time.monotonic() > deadline:
-            if not waiting and verdict is not None:
-                raise no_progress(cluster, verdict, timeout_s)
-            number, why = next(iter(waiting.items()))
-            raise NotReady(
-                f"replica {number} is not ready after {timeout_s:g} s: {why}; see its log in "
-                f"{cluster.replica(number) / launcher.LOG_FILE}, or "
-                f"run `bft doctor {quote(str(cluster.directory))}` for details",
-                log_tail=log_tail(cluster, number, launches[number]),
-            )
-        time.sleep(_POLL_S)
+    cluster = located(cluster)
+    runner = runner_of(cluster, report=report)
+    if isinstance(runner, Processes):
+        replicas = cluster.local if replica is None else [replica]
+        verdict = runner.bring_up(replica, timeout_s=timeout_s, behaviours=behaviours, environment=environment)
+    elif behaviours:
+        raise InvalidArgument("--behaviour requires local replicas; for other machines, see `bft bench run --hosts`")
+    else:
+        replicas = runner.installed(replica)
+        verdict = runner.bring_up(replicas, timeout_s=timeout_s)
+    finish_start(cluster, verdict, timeout_s=timeout_s, report=report)
+    if verdict is None:
+        for number in replicas:
+            report(f"replica {number} answers")
+    return verdict
 
 
-def _report_releases(started: Sequence[Observation], report: Report, *, is_behind: bool) -> None:
-    if is_behind:
-        report("a replica does not have an earlier release, and will continue from the next checkpoint")
-    for code in sorted(unused_releases(started)):
-        report(
-            f"warning: the installed release {code[:12]} is not approved and does not run; see `bft cluster upgrade`"
-        )
+def finish_start(cluster: ClusterDirectory, verdict: Verdict | None, *, timeout_s: float, report: Report) -> None:
+    """Publish the release in force if enough replicas are running, and report the verdict on a start."""
+    if cluster.config.service != KEY_VALUE:
+        try:
+            _publish_once_working(cluster, timeout_s=timeout_s, report=report)
+        except BftError as error:
+            report(f"warning: the release is not in the journal yet ({error}); run `bft cluster upgrade` to add it")
+    if verdict is not None:
+        outcome = verdict.summary if verdict.is_diverged else "makes progress"
+        report(f"cluster {short_id(cluster.config.cluster)} {outcome}")
 
 
-def no_progress(cluster: ClusterDirectory, verdict: Verdict, timeout_s: float) -> NotReady:
-    """Return the error for a cluster whose replicas have all started, but which does not work."""
-    return NotReady(
-        f"the replicas answer, but after {timeout_s:g} s the cluster {verdict.summary}; "
-        f"run `bft doctor {quote(str(cluster.directory))}` for details",
-        log_tail=(),
-    )
+def _publish_once_working(cluster: ClusterDirectory, *, timeout_s: float, report: Report) -> None:
+    quorums = Quorums.of(len(cluster.config.replicas))
+    for _ in polling(_SETTLING_S, _POLL_S):
+        observations = observe(cluster)
+        approved = approved_releases(observations, quorums)
+        if approved is None or approved.is_published or sum(o.reachable for o in observations) < quorums.quorum:
+            return
+        if judge(observations, cluster.config.parameters).progress:
+            publish_in_force(cluster, approved, identity="admin", timeout_s=timeout_s, report=report)
+            return
 
 
-def check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> bool:
-    """Check whether a started replica executes nothing until it has fetched a later state.
+def publish_in_force(
+    cluster: ClusterDirectory, approved: Approved, *, identity: str, timeout_s: float, report: Report
+) -> None:
+    """Publish the release in force in the journal, if the founding or a restore only recorded its digest."""
+    if approved.is_published:
+        return
+    release = release_with(approved.in_force, cluster)
+    if release is None:
+        report(f"warning: the release {approved.in_force[:12]} is neither in the journal nor on this machine")
+        return
 
-    Raises ServiceError if it does not have the release for that state either.
-    """
-    idle = [o for o in started if is_idle_for_release(o)]
-    if not idle:
-        return False
-    everyone = observe(cluster)
-    quorums = Quorums.of(len(everyone))
-    approved = approved_releases([o for o in everyone if o.reachable and not is_idle_for_release(o)], quorums)
-    if not any(is_stranded(o, approved) for o in idle):
-        return True
-    finding = next(release_findings(idle, quorums, advice_for(cluster)))
-    raise ServiceError(f"the replicas are running, but {finding}")
+    async def publish() -> None:
+        async with connect(cluster.directory, identity=identity, timeout=timeout_s) as client:
+            await Admin(client).publish(release.encode())
 
-
-def _start_joining(cluster: ClusterDirectory, report: Report) -> list[Path]:
-    """Start the replicas of a member that is not admitted yet, and wait until they listen.  Raises ReplicaStopped."""
-    known = {key for config in load_epochs(cluster.directory).configs for key in config.replica_keys}
-    configs = {
-        path: load_replica(path, launcher.replica_environment())
-        for key, path in replicas_by_key(cluster.directory).items()
-        if key not in known
-    }
-    joining = [path for path, config in configs.items() if config.joins]
-    for path in joining:
-        launch = launcher.start(path)
-        while not _answers(configs[path].listen_admin, launch):
-            check_running(path, launch)
-            time.sleep(_POLL_S)
-        report(f"{path.name} is running, pid {launch.process.pid}, and will take part once the members have added it")
-    return joining
-
-
-def _answers(address: Address, launch: launcher.Launch) -> bool:
-    try:
-        return read_process(fetch_json(address, "/status")).pid == launch.process.pid
-    except (OSError, ValueError):
-        return False
-
-
-def is_needed(cluster: ClusterDirectory, replica: int) -> bool:
-    """Check whether the cluster makes progress, but may not without this replica."""
-    verdict = judge(observe(cluster, needs_root=True), cluster.config.parameters)
-    return verdict.progress and replica in verdict.participation.ordering and replica not in verdict.may_stop
+    keep(cluster.directory, release)
+    asyncio.run(publish())
 
 
 class Shutdown(NamedTuple):
@@ -196,158 +119,40 @@ class Shutdown(NamedTuple):
     stopped: dict[int, bool]  #: for each replica that was running, whether SIGKILL was needed
     still_running: list[str]  #: a line for each replica that answers but was not started by `bring_up`
     outsiders: list[str]  #: the directory names of the stopped replicas that are not part of the cluster
+    was_needed: bool  #: whether a single replica was stopped that the cluster needed for its quorum
 
 
-def shut_down(cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:
-    """Stop `replica`, or all replicas that `bring_up` started here. A replica is killed after `grace_s`."""
-    outsiders = cluster.outsiders if replica is None else []
-    left = [path.name for path in launcher.stop(outsiders, grace_s=grace_s)]
-    numbers = cluster.local if outsiders else cluster.select(replica)
-    replicas = {cluster.replica(number): number for number in numbers}
-    stopped = {replicas[path]: killed for path, killed in launcher.stop(list(replicas), grace_s=grace_s).items()}
-    return Shutdown(
-        stopped, _still_there(cluster, [number for number in replicas.values() if number not in stopped]), left
-    )
+def shut_down(
+    cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0, report: Report = ignore
+) -> Shutdown:
+    """Stop `replica`, or all that `bring_up` or install.sh has started.  A replica is killed after `grace_s`."""
+    cluster = located(cluster)
+    runner = runner_of(cluster, grace_s=grace_s, report=report)
+    is_needed = replica is not None and _is_needed(cluster, replica)
+    if isinstance(runner, Units):
+        runner.stop(runner.installed(replica))
+        return Shutdown(runner.stopped, [], [], is_needed)
+    stopped, still_running, outsiders = runner.shut_down(replica)
+    for name in outsiders:
+        report(f"{name} stopped; it is not part of the cluster")
+    for number, killed in stopped.items():
+        outcome = "had to be killed" if killed else "stopped"
+        report(f"replica {number} {outcome}")
+    for text in still_running:
+        report(text)
+    if not (stopped or still_running or outsiders):
+        report("no replicas are running")
+    return Shutdown(stopped, still_running, outsiders, is_needed and bool(stopped))
+
+
+def _is_needed(cluster: ClusterDirectory, replica: int) -> bool:
+    """Check whether the cluster makes progress, but may not without this replica."""
+    verdict = judge(observe(cluster, needs_root=True), cluster.config.parameters)
+    return verdict.progress and replica in verdict.participation.ordering and replica not in verdict.may_stop
 
 
 def read_logs(
     cluster: ClusterDirectory, replica: int | None = None, *, lines: int, follow: bool = False
 ) -> Iterator[tuple[int, str]]:
     """Yield the last lines of each replica's log with the replica's number.  With `follow`, keep yielding new lines."""
-    paths = {number: cluster.replica(number) / launcher.LOG_FILE for number in cluster.select(replica)}
-    ends = {}
-    for number, path in paths.items():
-        ends[number] = path.stat().st_size if path.exists() else 0
-        yield from ((number, line) for line in launcher.tail(path, lines))
-    while follow:
-        time.sleep(_POLL_S)
-        for number, path in paths.items():
-            if path.exists() and path.stat().st_size > ends[number]:
-                with path.open("rb") as file:
-                    file.seek(ends[number])
-                    whole, _, _ = file.read().rpartition(b"\n")
-                if whole:
-                    ends[number] += len(whole) + 1
-                    yield from ((number, line) for line in whole.decode(errors="replace").splitlines())
-
-
-def check_settings(cluster: ClusterDirectory, replicas: Sequence[int]) -> None:
-    """Raise ConfigurationError if any of the replicas would fail to start.  Call this before stopping them."""
-    own = first_values(load_cluster(cluster.directory))
-    for replica in replicas:
-        config = load_replica(cluster.replica(replica), launcher.replica_environment()).cluster
-        if differences := differences_between(first_values(config), own, "in the first", "in the second"):
-            raise ConfigurationError(
-                f"{cluster.replica(replica) / CLUSTER_FILE} and {cluster.directory / CLUSTER_FILE} differ: "
-                f"{differences}; use the same file everywhere, and change settings with `bft settings set`"
-            )
-
-
-def start(
-    cluster: ClusterDirectory, replica: int, behaviour: str | None = None, environment: Mapping[str, str] | None = None
-) -> launcher.Launch:
-    """Start a replica unless it is running.  Raises EnvironmentFailure if `behaviour` is given for a running one."""
-    directory = cluster.replica(replica)
-    if behaviour is None:
-        return launcher.start(directory, settings=environment)
-    if launcher.find(directory) is not None:
-        stop = f"bft cluster down {quote(str(cluster.directory))} --replica {replica}"
-        raise EnvironmentFailure(
-            f"replica {replica} is already running without this behaviour; stop it first with `{stop}`"
-        )
-    return launcher.start(
-        directory, BYZANTINE_MODULE, ("--behaviour", behaviour, "--from", str(Path.cwd())), environment
-    )
-
-
-def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> None:
-    """Raise ReplicaStopped, with the replica's last message, if its process has ended."""
-    check_running(cluster.replica(replica), launch, f"replica {replica}")
-
-
-def check_running(directory: Path, launch: launcher.Launch, name: str = "the new replica") -> None:
-    """Raise ReplicaStopped if the process launched in `directory` has ended.  The replica need not have a number."""
-    if launcher.is_replica(launch.process, directory.resolve()):
-        return
-    code = launcher.exit_code(launch.process)
-    lines = launcher.tail(directory / launcher.LOG_FILE, TAIL_LINES, since=launch.log_offset)
-    raise stopped_with(name, code, lines)
-
-
-def stopped_with(name: str, code: int | None, lines: Sequence[str]) -> ReplicaStopped:
-    """Return the error for a replica that has ended with this exit code and these last lines of its log."""
-    message = last_message(lines) or "it did not log a reason"
-    others = [line for line in lines if line != f"error: {message}"]
-    return ReplicaStopped(f"{name} stopped: {plain(message)}", code=code, log_tail=others)
-
-
-def still_waiting(
-    observations: Sequence[Observation], peers_needed: int, launches: Mapping[int, launcher.Launch]
-) -> dict[int, str]:
-    """Return the replicas that are not ready yet, each with the reason."""
-    waiting = {}
-    for o in observations:
-        if not o.reachable:
-            waiting[o.id] = f"no answer at {o.asked}: {o.trouble}"
-            continue
-        if o.status.pid != launches[o.id].process.pid:  # the launched process cannot have the port, and will exit
-            waiting[o.id] = f"process {o.status.pid} answers at {o.asked}"
-            continue
-        peers = o.status.peers
-        if sum(peer.connected for peer in peers) < peers_needed:
-            missing = [_missing_link(peer) for peer in peers if not peer.connected]
-            waiting[o.id] = f"not connected to replica {', '.join(missing)}"
-    return waiting
-
-
-def _missing_link(peer: PeerLink) -> str:
-    where = f" at {peer.address}" if peer.address else ""
-    return f"{peer.id}{where} ({peer.error or 'no connection back'})"
-
-
-def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str]:
-    """Report replicas that still answer on this machine although no pid file refers to a running process."""
-    if not replicas:
-        return []
-    return [
-        f"replica {o.id} still answers at {o.asked}: process {o.status.pid} was started in another way, or from a "
-        "directory that no longer exists; stop it the way it was started, or with `kill`"
-        for o in observe(cluster, replicas)
-        if o.reachable and o.asked == cluster.admin_address(o.id)
-    ]
-
-
-def log_tail(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> list[str]:
-    """Return the last lines that the launched process wrote to its log."""
-    return launcher.tail(cluster.replica(replica) / launcher.LOG_FILE, TAIL_LINES, since=launch.log_offset)
-
-
-def last_message(lines: Sequence[str]) -> str:
-    """Return the reason why a replica stopped: the error line of its log, or otherwise the last line, if any."""
-    for line in reversed(lines):
-        if line.startswith("error: "):
-            return line.removeprefix("error: ")
-    if not lines:
-        return ""
-    try:
-        entry = json.loads(lines[-1])
-    except ValueError:
-        entry = None
-    if not isinstance(entry, dict) or "event" not in entry:
-        return lines[-1].strip()
-    exception = str(entry.get("exception", "")).strip().rpartition("\n")[2]
-    return f"{entry['event']}: {exception}" if exception else str(entry["event"])
-
-
-def parse_behaviours(texts: Sequence[str], replicas: Sequence[int]) -> dict[int, str]:
-    """Parse values like `0=equivocate_split@signal` into {0: "equivocate_split@signal"}.  Raises ConfigurationError."""
-    behaviours = {}
-    for text in texts:
-        number, equals, behaviour = text.partition("=")
-        if not equals or not number.isdecimal() or not behaviour:
-            raise ConfigurationError(f'invalid behaviour "{text}": expected REPLICA=NAME')
-        if int(number) not in replicas:
-            raise ConfigurationError(f'invalid behaviour "{text}": replica {number} is not among those being started')
-        import_module(BYZANTINE_MODULE).parse_behaviour(behaviour)
-        behaviours[int(number)] = behaviour
-    return behaviours
+    return runner_of(located(cluster)).read_logs(replica, lines=lines, follow=follow)

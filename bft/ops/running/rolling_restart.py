@@ -1,36 +1,31 @@
-"""Restarts replicas one at a time, so that clients are not interrupted."""
+"""Restarts replicas one at a time, so that clients are not interrupted, or all together."""
 
 import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
-from shlex import quote
-from typing import Final
+from typing import Final, Protocol
 
-from bft.client import connect
 from bft.common.config.cluster import KEY_VALUE
-from bft.common.releases.release import Release
-from bft.errors import BftError, NoQuorum, ServiceError, Timeout
+from bft.errors import BftError, ServiceError
 from bft.ops.checkpoints import reach_checkpoint
 from bft.ops.directory import ClusterDirectory
+from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
-from bft.ops.releases import check_installed, last_in_force, not_approved, override
-from bft.ops.running.lifecycle import (
+from bft.ops.running.lifecycle import located, runner_of
+from bft.ops.running.overrides import release_to_override
+from bft.ops.running.pods import Pods
+from bft.ops.running.readiness import (
     NotReady,
-    bring_up,
-    shut_down,
 )
-from bft.ops.running.supervisor import Processes, Supervisor
 from bft.ops.status.advice import advice_for
 from bft.ops.status.divergence import find_dissent, own_traces
-from bft.ops.status.finding import Kind, listed
+from bft.ops.status.finding import listed
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
 from bft.ops.status.releases import (
     approved_releases,
     is_idle_for_release,
-    is_overridden_by_others,
     is_stranded,
     release_findings,
     release_of,
@@ -42,6 +37,40 @@ _POLL_S: Final = 0.2
 _CHECKPOINT_WAIT_S: Final = 3.0
 
 
+class Supervisor(Protocol):
+    """Whatever runs a member's replicas.  The methods may raise BftError."""
+
+    wait_max_s: float  # how long to wait until the cluster can do without the next replica
+
+    def select(self, only: int | None) -> list[int]:
+        """Return the replicas to restart, after checking that all of them can be."""
+        ...
+
+    def is_down(self, replica: int) -> bool:
+        """Check whether a replica that does not answer is really down, rather than unreachable from here."""
+        ...
+
+    def restart(self, replica: int) -> str:
+        """Stop the replica and have it started again.  Returns the reason if that is refused for now, or ""."""
+        ...
+
+    def why_not_back(self, observation: Observation) -> str:
+        """Return what the supervisor itself is still waiting for after a restart, or ""."""
+        ...
+
+    def log_tail(self, replica: int) -> Sequence[str]:
+        """Return the last lines that a restarted replica has logged, if they are at hand."""
+        ...
+
+    def rollback_advice(self, replicas: Sequence[int]) -> str:
+        """Say how to bring back restarted replicas that have computed different results."""
+        ...
+
+    def restart_together(self, only: int | None, *, overriding: bool, timeout_s: float) -> None:
+        """Stop the replicas at the same time, and wait until they are back."""
+        ...
+
+
 def restart_rolling(
     cluster: ClusterDirectory,
     only: int | None = None,
@@ -50,8 +79,38 @@ def restart_rolling(
     timeout_s: float = 60.0,
     report: Report = ignore,
 ) -> None:
-    """Restart each local process in turn, or `only` that replica.  See `RollingRestart.run`."""
-    RollingRestart(cluster, Processes(cluster, grace_s=grace_s), timeout_s=timeout_s, report=report).run(only)
+    """Restart each of the member's processes, units or pods in turn, or `only` that replica.
+
+    Replicas that do not vote come first, because the restart may fix them, and the primary comes last.  The procedure
+    stops at the first problem, leaving the remaining replicas running.  Raises ServiceError for an unapproved release
+    or different results, NotReady if a wait times out, or another BftError.
+    """
+    cluster = located(cluster)
+    supervisor = _supervisor_of(cluster, grace_s=grace_s, timeout_s=timeout_s, report=report)
+    RollingRestart(cluster, supervisor, timeout_s=timeout_s, report=report).run(only)
+
+
+def restart_together(
+    cluster: ClusterDirectory,
+    only: int | None = None,
+    *,
+    grace_s: float = 20.0,
+    timeout_s: float = 60.0,
+    report: Report = ignore,
+    overriding: bool = False,
+) -> None:
+    """Stop all of the member's replicas, or `only` that replica, and start them again.
+
+    With `overriding`, they use the installed release even if it is not approved.  Raises the same errors as `bring_up`.
+    """
+    supervisor = _supervisor_of(located(cluster), grace_s=grace_s, timeout_s=timeout_s, report=report)
+    supervisor.restart_together(only, overriding=overriding, timeout_s=timeout_s)
+
+
+def _supervisor_of(cluster: ClusterDirectory, *, grace_s: float, timeout_s: float, report: Report) -> Supervisor:
+    if cluster.is_in_pods:
+        return Pods(cluster, timeout_s=timeout_s, report=report)
+    return runner_of(cluster, grace_s=grace_s, report=report)
 
 
 class RollingRestart:
@@ -67,12 +126,7 @@ class RollingRestart:
         self._report: Final = report
 
     def run(self, only: int | None = None) -> None:
-        """Restart each replica in turn, or `only` that replica, and wait each time until it votes again.
-
-        Replicas that do not vote come first, because the restart may fix them, and the primary comes last.  The
-        procedure stops at the first problem, leaving the remaining replicas running.  Raises ServiceError for an
-        unapproved release or different results, NotReady if a wait times out, or another BftError.
-        """
+        """Restart each replica in turn, or `only` that replica, and wait each time until it votes again."""
         left = self._supervisor.select(only)
         earlier = observe(self._cluster)
         require_supported_version(earlier, self._quorums)
@@ -119,12 +173,10 @@ class RollingRestart:
                     return replica, verdict, began
             elif not self._quorums.f:
                 raise NotReady(
-                    "this cluster cannot tolerate a stopped replica; use --together, which makes clients wait",
-                    log_tail=(),
+                    "this cluster cannot tolerate a stopped replica; use --together, which makes clients wait"
                 )
             if time.monotonic() > deadline:
-                text = f"restart aborted, because stopping another replica would block clients: {why}"
-                raise NotReady(text, log_tail=())
+                raise NotReady(f"restart aborted, because stopping another replica would block clients: {why}")
             time.sleep(_POLL_S)
 
     def _wants_checkpoint(self, observation: Observation, verdict: Verdict) -> bool:
@@ -149,9 +201,9 @@ class RollingRestart:
 
     def _await_return(self, replica: int, before: Verdict, began: float) -> Sequence[Observation]:
         """Wait until the replica votes, is connected to its peers, and has executed what it missed."""
-        deadline = time.monotonic() + self._timeout_s
         missed_until = None
-        while True:
+        why = ""
+        for _ in polling(self._timeout_s, _POLL_S):
             observations = observe(self._cluster)
             own = observations[replica]
             why = self._supervisor.why_not_back(own)
@@ -166,13 +218,10 @@ class RollingRestart:
                 why = f"its new process does not answer at {own.asked}"
             if not why:
                 return observations
-            if time.monotonic() > deadline:
-                raise NotReady(
-                    f"restart aborted: replica {replica} still does not vote {self._timeout_s:g} s after it was "
-                    f"started: {why}",
-                    log_tail=self._supervisor.log_tail(replica),
-                )
-            time.sleep(_POLL_S)
+        raise NotReady(
+            f"restart aborted: replica {replica} still does not vote {self._timeout_s:g} s after it was started: {why}",
+            log_tail=self._supervisor.log_tail(replica),
+        )
 
     def _why_not_voting(
         self, own: Observation, observations: Sequence[Observation], before: Verdict, missed_until: int
@@ -236,103 +285,3 @@ def _first_of(candidates: Sequence[int], verdict: Verdict) -> int:
 
 def _trouble(verdict: Verdict) -> str:
     return "; ".join(map(str, verdict.findings)) or f"the cluster {verdict.summary}"
-
-
-def restart_together(
-    cluster: ClusterDirectory,
-    only: int | None = None,
-    *,
-    grace_s: float,
-    timeout_s: float,
-    report: Report = ignore,
-    overriding: bool = False,
-) -> None:
-    """Stop all local replicas, or `only` that replica, and start them again.
-
-    With `overriding`, they use the installed release even if it is not approved.  Raises the same errors as `bring_up`.
-    """
-    earlier = observe(cluster, needs_root=overriding)
-    require_supported_version(earlier, Quorums.of(len(earlier)))
-    replicas = cluster.select(only)
-    unapproved = release_to_override(cluster, replicas, earlier, is_allowed=overriding)
-    report(f"stopping the replicas; any that hang will be killed after {grace_s:g} s (--grace)")
-    shut_down(cluster, only, grace_s=grace_s)
-    if unapproved is not None:
-        override_all(cluster, replicas, unapproved, earlier, report)
-    if bring_up(cluster, only, timeout_s=timeout_s, report=report):
-        require_execution(cluster, timeout_s=timeout_s, report=report)
-
-
-def require_execution(cluster: ClusterDirectory, *, timeout_s: float, report: Report) -> None:
-    """Raise NotReady unless the cluster executes a new request.  The replicas' statuses only suggest that it would."""
-
-    async def execute(identity: Path) -> None:
-        async with connect(cluster.directory, identity=identity, timeout=timeout_s) as client:
-            await client.next_offset()
-
-    try:
-        identity = administrator_of(cluster).directory
-    except BftError as error:  # local replicas can be restarted without a certificate
-        report(f"warning: could not check that the cluster executes requests: {error}")
-        return
-    try:
-        asyncio.run(execute(identity))
-    except (NoQuorum, Timeout) as error:
-        raise NotReady(
-            f"the replicas have started, but did not execute a new request within {timeout_s:g} s; run `bft doctor "
-            f"{quote(str(cluster.directory))}` for details",
-            log_tail=(),
-        ) from error
-
-
-def release_to_override(
-    cluster: ClusterDirectory, replicas: Sequence[int], observations: Sequence[Observation], *, is_allowed: bool
-) -> Release | None:
-    """Return the installed release if it is not approved, and None otherwise.
-
-    For an unapproved release, raises ServiceError unless an override is both allowed and necessary.  It is necessary
-    if the cluster is stuck, or if other members have already got it working again by overriding for the same release.
-    """
-    quorums = Quorums.of(len(observations))
-    unapproved = check_installed(cluster, replicas, approved_releases(observations, quorums), overriding=is_allowed)
-    if unapproved is None:
-        return None
-    if not is_allowed:
-        raise not_approved(cluster, unapproved)
-    if is_overridden_by_others(unapproved.digest, observations, quorums):
-        return unapproved
-    verdict = judge(observations, cluster.config.parameters)
-    if verdict.progress and verdict.overdue is None and not verdict.found(Kind.STATES_DIFFER):
-        raise ServiceError(
-            "nothing was changed: an override is only for a halt, a crash or a hang, but the cluster is working; get "
-            f"the release {unapproved.digest[:12]} approved with `bft cluster upgrade {quote(str(cluster.directory))}`"
-        )
-    return unapproved
-
-
-def override_all(
-    cluster: ClusterDirectory, replicas: Sequence[int], release: Release, earlier: Sequence[Observation], report: Report
-) -> None:
-    """Make the stopped replicas run `release` instead of the one in force, and report the override.
-
-    All of them replace the same release, including a lagging replica that has not reached it yet.
-    """
-    replaced = reported_in_force(earlier) or last_in_force(cluster)
-    directories = [cluster.replica(replica) for replica in replicas]
-    for directory in directories:
-        override(directory, release.digest, replaced=replaced, others=directories)
-    report(override_note(release))
-
-
-def reported_in_force(observations: Sequence[Observation]) -> str:
-    """Return the digest of the release in force, or "" if too few replicas report it."""
-    approved = approved_releases(observations, Quorums.of(len(observations)))
-    return "" if approved is None else approved.in_force
-
-
-def override_note(release: Release) -> str:
-    """Tell the operator what an override means, and how to end it."""
-    return (
-        f"the release {release.digest[:12]} will run without an approval, which is recorded in the journal; once the "
-        "cluster works again, get it approved with `bft cluster upgrade`"
-    )

@@ -6,7 +6,6 @@ replicas' statuses decide whether the cluster can spare one.
 
 import os
 import selectors
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -21,10 +20,18 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import ssh
 from bft.ops.machines.hosts import BFT, USER, Unit, units_of
 from bft.ops.machines.service_check import check_command, selected_release
+from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
-from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_progress, stopped_with
-from bft.ops.running.rolling_restart import override_note, release_to_override, reported_in_force, require_execution
+from bft.ops.running.overrides import override_note, release_to_override, reported_in_force
+from bft.ops.running.readiness import (
+    TAIL_LINES,
+    NotReady,
+    check_release,
+    no_progress,
+    require_execution,
+    stopped_with,
+)
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_of
@@ -50,6 +57,7 @@ class Units:
         self._verified: Final[set[int]] = set()
         self._spare = 0  # how many hosts may fail before the command does
         self._left_out: Final[set[int]] = set()
+        self.stopped: Final[dict[int, bool]] = {}  #: for each process that was ended, whether SIGKILL was needed
 
     def _unit(self, replica: int) -> Unit:
         if replica not in self._verified:
@@ -183,9 +191,9 @@ class Units:
 
         Raises the same errors as `bft.ops.running.lifecycle.bring_up`.
         """
-        deadline = time.monotonic() + timeout_s
         replicas = self.start(replicas, timeout_s=timeout_s)
-        while True:
+        summary = ""
+        for _ in polling(timeout_s, _POLL_S):
             observations = observe(self._cluster)
             check_release(self._cluster, [observations[replica] for replica in replicas])
             verdict = judge(observations, self._cluster.config.parameters)
@@ -194,9 +202,11 @@ class Units:
                 return verdict
             if len(replicas) + len(self._left_out) < len(observations):  # the others may be down
                 return None
-            if time.monotonic() > deadline:
-                raise no_progress(self._cluster, verdict, timeout_s)
-            time.sleep(_POLL_S)
+            summary = verdict.summary
+        raise no_progress(self._cluster, summary, timeout_s)
+
+    def restart_together(self, only: int | None, *, overriding: bool, timeout_s: float) -> None:
+        self.bring_up(self.stop_for_new_code(only, overriding=overriding), timeout_s=timeout_s)
 
     def start(self, replicas: Sequence[int], *, timeout_s: float) -> list[int]:
         """Start the replicas that are not running, and return them once they answer.  Raises BftError."""
@@ -241,20 +251,18 @@ class Units:
         self._report(f"replica {replica} {outcome} on {unit.host}")
 
     def _await_answer(self, replica: int, *, timeout_s: float) -> None:
-        deadline = time.monotonic() + timeout_s
-        while True:
+        why = ""
+        for _ in polling(timeout_s, _POLL_S):
             observations = observe(self._cluster)
             check_certificate(self._cluster, observations)
             if observations[replica].reachable:
                 return
             why = self.why_not_back(observations[replica])
-            if time.monotonic() > deadline:
-                raise NotReady(
-                    f"replica {replica} is not ready after {timeout_s:g} s: {why}; check the host's firewall, and "
-                    f"see `bft cluster logs {self._directory} --replica {replica}`",
-                    log_tail=self.log_tail(replica),
-                )
-            time.sleep(_POLL_S)
+        raise NotReady(
+            f"replica {replica} is not ready after {timeout_s:g} s: {why}; check the host's firewall, and see "
+            f"`bft cluster logs {self._directory} --replica {replica}`",
+            log_tail=self.log_tail(replica),
+        )
 
     def _stop(self, replica: int) -> None:
         self._report(f"replica {replica} {self._end_process(replica, 'stop')}")
@@ -273,10 +281,12 @@ class Units:
         if not pid:
             return "was not running"
         if _has_ended(unit, pid, within_s=self._grace_s):
+            self.stopped[replica] = False
             return "stopped"
         with suppress(EnvironmentFailure):  # it may just have ended
             unit.systemctl("kill", "--signal=SIGKILL")
         if _has_ended(unit, pid, within_s=_KILL_S):
+            self.stopped[replica] = True
             return "had to be killed"
         raise EnvironmentFailure(f"replica {replica} could not be killed; check whether the disk of {unit.host} hangs")
 
@@ -328,9 +338,4 @@ def _on(unit: Unit) -> str:
 
 
 def _has_ended(unit: Unit, pid: int, *, within_s: float) -> bool:
-    deadline = time.monotonic() + within_s
-    while unit.state().pid == pid:
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(_POLL_S)
-    return True
+    return any(unit.state().pid != pid for _ in polling(within_s, _POLL_S))

@@ -60,3 +60,38 @@ def older_bft_advice(
         f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}; "
         f"{advice.install}"
     )
+
+
+def next_versions(
+    observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
+) -> Versions | None:
+    """Return the versions to switch to next, or None if the replicas support no newer ones.
+
+    Up to f replicas may lie, so a version is considered in force, or supported, only if f+1 replicas say so.  Replicas
+    that are proven faulty are not waited for.  Raises NotYet unless all other replicas that answer, and at least a
+    quorum, support the next versions.
+    """
+    convicted = {proof.accused for o in observations for proof in o.proofs}
+    claims = {o.id: claimed_versions(o) for o in observations if o.reachable}
+    if len(claims) < quorums.quorum:
+        raise NotYet(
+            f"only {len(claims)} of {quorums.n} replicas answer, but {quorums.quorum} are required; start the others"
+        )
+    in_force = versions_in_force(observations, quorums)
+    bft = quorums.vouched([known.bft for _, known in claims.values()])
+    service = quorums.vouched([known.service for _, known in claims.values()])
+    wanted = Versions(
+        in_force.bft + 1 if bft > in_force.bft else in_force.bft,
+        in_force.service + 1 if service > in_force.service else in_force.service,
+    )
+    if wanted == in_force:
+        return None
+    ready = [replica for replica, (_, known) in claims.items() if known.includes(wanted)]
+    missing = sorted(claims.keys() - {*ready, *convicted, *without})
+    if missing or len(ready) < quorums.quorum:
+        names = ", ".join(map(str, missing or sorted(claims.keys() - {*ready})))
+        raise NotYet(
+            f"nothing was changed: version {wanted} is unknown to replica {names}; install the new version there and "
+            "restart with `bft cluster restart`, or pass --without N to skip a faulty replica"
+        )
+    return wanted

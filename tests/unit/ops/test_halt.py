@@ -6,10 +6,9 @@ from typing import Any
 import pytest
 
 from bft.ops.running import halt
-from bft.ops.running.lifecycle import NotReady
+from bft.ops.running.readiness import NotReady
 from bft.ops.status.advice import LOCAL
 from bft.ops.status.observation import Observation
-from bft_crypto.certificates import Role
 from tests.unit.ops.reports import PARAMETERS, down, up
 
 WATERMARK = PARAMETERS.window
@@ -22,10 +21,8 @@ class Resuming:
         self.released: set[str] = set()
         self.executes = True
         self._observations: list[Observation] = []
-        administrator = SimpleNamespace(subject=SimpleNamespace(role=Role.ADMIN))
         for name, stub in {
-            "identity_directory": lambda *_: None,
-            "load_identity": lambda _: administrator,
+            "load_administrator": lambda *_: None,
             "check_certificate": lambda *_: None,
             "observe": lambda _, **__: self._observations,
             "_release": self._release,
@@ -40,7 +37,7 @@ class Resuming:
 
     def _require_execution(self, *_: object, **__: object) -> None:
         if not self.executes:
-            raise NotReady("no request was executed", log_tail=())
+            raise NotReady("no request was executed")
 
     def succeeds(self, *observations: Observation) -> bool:
         self._observations = list(observations)

@@ -7,7 +7,7 @@ import pytest
 
 from bft.consensus.recovery.amnesia import LOST
 from bft.ops.doctor.stalls import is_stalled, stuck
-from bft.ops.running.lifecycle import last_message
+from bft.ops.running.readiness import last_message
 from bft.ops.status.health import Overdue, Verdict, judge
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import Parameters

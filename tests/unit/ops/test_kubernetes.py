@@ -15,9 +15,9 @@ from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.founding.certificates import CertificateRegistry
+from bft.ops.founding.joining import Joining, replica_directories
 from bft.ops.founding.new_cluster import Terms, create_cluster, found, join, settle
 from bft.ops.founding.provisioning import MemberPlan, create_member, write_replica
-from bft.ops.governance.reconfiguration import _Joining, replica_directories
 from bft.ops.kubernetes.generator import generate
 from bft.ops.kubernetes.kubectl import Kubectl, Service
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
@@ -158,7 +158,7 @@ def test_the_manifests_include_a_joining_replica(cluster):
     (cluster / "replica-4").mkdir()
     offer = write_replica(cluster / "replica-4", CertificateRegistry(cluster).authority, Address("bft-4", 7100), None)
     settle(cluster / "replica-4", 4, (cluster / "cluster.toml").read_bytes(), joining=offer)
-    _Joining(offer, b"", 0, "bft-4").save(cluster)
+    Joining(offer, b"", 0, "bft-4").save(cluster)
     assert tuple(objects(cluster, "Service")) == (*NAMES, "bft-4")
 
 

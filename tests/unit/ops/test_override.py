@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.errors import ServiceError
-from bft.ops.running import rolling_restart
+from bft.ops.running import overrides
 from bft.ops.status.observation import Observation
 from tests.unit.ops.reports import PARAMETERS, down, up
 
@@ -18,7 +18,7 @@ CLUSTER: Any = SimpleNamespace(
 
 @pytest.fixture(autouse=True)
 def the_fix_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rolling_restart, "check_installed", lambda *_, **__: FIX)
+    monkeypatch.setattr(overrides, "check_installed", lambda *_, **__: FIX)
 
 
 def running(replica: int, code: str) -> Observation:
@@ -36,7 +36,7 @@ def running(replica: int, code: str) -> Observation:
 
 
 def to_override(*observations: Observation, is_allowed: bool = True) -> Any:
-    return rolling_restart.release_to_override(CLUSTER, [3], observations, is_allowed=is_allowed)
+    return overrides.release_to_override(CLUSTER, [3], observations, is_allowed=is_allowed)
 
 
 def test_an_override_is_allowed_while_the_cluster_is_down() -> None:

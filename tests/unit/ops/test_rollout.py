@@ -11,9 +11,9 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.kubernetes.kubectl import Kubectl, Pod
-from bft.ops.kubernetes.rollout import Pods
 from bft.ops.running import rolling_restart
-from bft.ops.running.lifecycle import NotReady
+from bft.ops.running.pods import Pods
+from bft.ops.running.readiness import NotReady
 from bft.ops.status.observation import Observation
 from tests.unit.ops.reports import down, up
 

@@ -17,7 +17,10 @@ from bft.ops.machines import hosts, ssh
 from bft.ops.progress import ignore
 from bft.ops.restore.backup import back_up_from_disks
 from bft.ops.restore.from_hosts import download_journal
-from bft.ops.running.lifecycle import NotReady, bring_up
+from bft.ops.running.lifecycle import bring_up, shut_down
+from bft.ops.running.processes import Processes
+from bft.ops.running.readiness import NotReady
+from bft.ops.running.rolling_restart import restart_rolling, restart_together
 from bft.ops.running.units import Units
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import judge_with_markers
@@ -244,7 +247,15 @@ def test_an_unreachable_host_does_not_hide_the_other_logs(answer, cluster, follo
 
 def test_a_directory_that_waits_for_its_host_is_not_started_locally(cluster):
     with pytest.raises(EnvironmentFailure, match="run on other machines"):
-        bring_up(cluster)
+        Processes(cluster).bring_up(timeout_s=0)
+
+
+@pytest.mark.parametrize("act", [bring_up, shut_down, restart_rolling, restart_together])
+def test_a_script_reaches_the_hosts_as_the_commands_do(answer, cluster, monkeypatch, act):
+    monkeypatch.setattr("bft.ops.running.lifecycle.open_present", lambda *_: cluster)
+    answer(login="echo No route to host >&2; exit 255")
+    with pytest.raises(EnvironmentFailure, match="could not reach a"):
+        act(cluster)
 
 
 def test_the_doctor_shows_why_a_replica_stopped_with_a_remedy_that_works_from_here(answer, cluster):

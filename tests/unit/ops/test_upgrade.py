@@ -6,10 +6,9 @@ import pytest
 
 from bft.errors import Outdated
 from bft.execution.governance.versions import Versions
-from bft.ops.governance.upgrade import next_versions
 from bft.ops.status.advice import LOCAL
 from bft.ops.status.observation import Observation
-from bft.ops.status.versions import NotYet, older_bft_advice, require_supported_version
+from bft.ops.status.versions import NotYet, next_versions, older_bft_advice, require_supported_version
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
 from tests.unit.ops.reports import down, up

@@ -4,7 +4,6 @@ The pods are evicted rather than deleted, so Kubernetes itself refuses to stop a
 ready, even if somebody drains a node at the same time.
 """
 
-import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -13,9 +12,10 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.kubernetes.kubectl import Kubectl, Pod
 from bft.ops.kubernetes.replicas import pod_name
 from bft.ops.machines.placement import Placement
+from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
-from bft.ops.running.lifecycle import NotReady
-from bft.ops.running.rolling_restart import release_to_override
+from bft.ops.running.overrides import release_to_override
+from bft.ops.running.readiness import NotReady, require_execution
 from bft.ops.status.observation import Observation, observe
 
 _POLL_S: Final = 0.5
@@ -27,9 +27,12 @@ _BUDGET_REFUSES: Final = (
 class Pods:
     """The `Supervisor` of the pods of the replicas in a member's directory."""
 
-    def __init__(self, cluster: ClusterDirectory, *, timeout_s: float, kubectl: Kubectl | None = None) -> None:
+    def __init__(
+        self, cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore, kubectl: Kubectl | None = None
+    ) -> None:
         self.wait_max_s = timeout_s  # another pod may be moving to a different node
         self._cluster = cluster
+        self._report = report
         self._kubectl = kubectl or Kubectl(cluster.config.cluster, Placement.load(cluster.directory).namespace)
         own = [entry for entry in cluster.config.replicas if cluster.replica(entry.id).is_dir()]
         self._names = {entry.id: pod_name(entry) for entry in own}
@@ -68,19 +71,22 @@ class Pods:
     def rollback_advice(self, replicas: Sequence[int]) -> str:
         return "go back to the previous image, as described on the manual's Kubernetes page"
 
-    def restart_together(self, only: int | None = None, *, report: Report = ignore) -> None:
+    def restart_together(self, only: int | None, *, overriding: bool, timeout_s: float) -> None:
         """Restart all pods at the same time by deleting them, regardless of the disruption budget."""
+        if overriding:
+            raise InvalidArgument("--override is not available for pods: see Repair on the manual's Kubernetes page")
         replicas = self.select(only)
         release_to_override(self._cluster, replicas, observe(self._cluster), is_allowed=False)
         self._kubectl.delete(list(self._old.values()))
-        report("stopping the replicas")
-        deadline = time.monotonic() + self.wait_max_s
-        for replica in replicas:
-            while why := self._why_not_ready(replica):
-                if time.monotonic() > deadline:
-                    raise NotReady(f"restart aborted: after {self.wait_max_s:g} s (--timeout), {why}", log_tail=())
-                time.sleep(_POLL_S)
-        report("the replicas vote again")
+        self._report("stopping the replicas")
+        why = ""
+        for _ in polling(timeout_s, _POLL_S):
+            why = next(filter(None, map(self._why_not_ready, replicas)), "")
+            if not why:
+                self._report("the replicas vote again")
+                require_execution(self._cluster, timeout_s=timeout_s, report=self._report)
+                return
+        raise NotReady(f"restart aborted: after {timeout_s:g} s (--timeout), {why}")
 
     def _why_not_ready(self, replica: int) -> str:
         old = self._old[replica]

@@ -1,0 +1,68 @@
+"""Decides whether a restart may run a release that is not approved, and makes the stopped replicas do so."""
+
+from collections.abc import Sequence
+from shlex import quote
+
+from bft.common.releases.release import Release
+from bft.errors import ServiceError
+from bft.ops.directory import ClusterDirectory
+from bft.ops.progress import Report
+from bft.ops.releases import check_installed, last_in_force, not_approved, override
+from bft.ops.status.finding import Kind
+from bft.ops.status.health import judge
+from bft.ops.status.observation import Observation
+from bft.ops.status.releases import approved_releases, is_overridden_by_others
+from bft.protocol.quorum import Quorums
+
+
+def release_to_override(
+    cluster: ClusterDirectory, replicas: Sequence[int], observations: Sequence[Observation], *, is_allowed: bool
+) -> Release | None:
+    """Return the installed release if it is not approved, and None otherwise.
+
+    For an unapproved release, raises ServiceError unless an override is both allowed and necessary.  It is necessary
+    if the cluster is stuck, or if other members have already got it working again by overriding for the same release.
+    """
+    quorums = Quorums.of(len(observations))
+    unapproved = check_installed(cluster, replicas, approved_releases(observations, quorums), overriding=is_allowed)
+    if unapproved is None:
+        return None
+    if not is_allowed:
+        raise not_approved(cluster, unapproved)
+    if is_overridden_by_others(unapproved.digest, observations, quorums):
+        return unapproved
+    verdict = judge(observations, cluster.config.parameters)
+    if verdict.progress and verdict.overdue is None and not verdict.found(Kind.STATES_DIFFER):
+        raise ServiceError(
+            "nothing was changed: an override is only for a halt, a crash or a hang, but the cluster is working; get "
+            f"the release {unapproved.digest[:12]} approved with `bft cluster upgrade {quote(str(cluster.directory))}`"
+        )
+    return unapproved
+
+
+def override_all(
+    cluster: ClusterDirectory, replicas: Sequence[int], release: Release, earlier: Sequence[Observation], report: Report
+) -> None:
+    """Make the stopped replicas run `release` instead of the one in force, and report the override.
+
+    All of them replace the same release, including a lagging replica that has not reached it yet.
+    """
+    replaced = reported_in_force(earlier) or last_in_force(cluster)
+    directories = [cluster.replica(replica) for replica in replicas]
+    for directory in directories:
+        override(directory, release.digest, replaced=replaced, others=directories)
+    report(override_note(release))
+
+
+def reported_in_force(observations: Sequence[Observation]) -> str:
+    """Return the digest of the release in force, or "" if too few replicas report it."""
+    approved = approved_releases(observations, Quorums.of(len(observations)))
+    return "" if approved is None else approved.in_force
+
+
+def override_note(release: Release) -> str:
+    """Tell the operator what an override means, and how to end it."""
+    return (
+        f"the release {release.digest[:12]} will run without an approval, which is recorded in the journal; once the "
+        "cluster works again, get it approved with `bft cluster upgrade`"
+    )

@@ -106,10 +106,11 @@ def test_a_refused_cluster_starts_after_the_steps_that_the_error_names(release, 
         ("cluster", "restart", cluster.directory),
         ("cluster", "restart", cluster.directory, "--together"),
         ("cluster", "upgrade", cluster.directory),
-        ("cluster", "reconfigure", cluster.directory, "--replace", "3"),
         ("ca", "revoke", cluster.directory, "default"),
     ):
         assert re.search(USE_0_4, cluster.bft(*command, code=ExitCode.OUTDATED)), command
+    reconfigure = "cluster", "reconfigure", cluster.directory, "--replace", "3"  # it connects before it checks
+    assert "no common wire version" in cluster.bft(*reconfigure, code=ExitCode.UNAVAILABLE)
     old.bft("cluster", "upgrade", cluster.directory)
     old.bft("backup", cluster.directory, "--fresh", "--out", tmp_path / "old" / "fresh.backup")
     old.bft("cluster", "down", cluster.directory)  # 0.4 shares no wire version with today's code

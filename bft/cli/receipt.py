@@ -186,17 +186,18 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     Requires only cluster.toml. If cluster.epochs is in the same directory, the command also warns about signers that
     have since been retired. Exits with 8 if FILE is not a valid proof.
     """
+    from bft.common.proofs.envelope import begins_like
     from bft.common.proofs.epochs import load_epochs
-    from bft.common.proofs.event_receipt import EventReceipt, is_event_receipt
+    from bft.common.proofs.event_receipt import EventReceipt
     from bft.common.proofs.receipt import Receipt
-    from bft.common.proofs.state_proof import StateProof, is_state_proof
+    from bft.common.proofs.state_proof import StateProof
 
     epochs = load_epochs(cluster)
     config = epochs.current
     try:
-        if is_state_proof(file):
+        if begins_like(file, StateProof):
             _show_stored(StateProof.load(file).verify(epochs), config.service, as_json=as_json)
-        elif is_event_receipt(file):
+        elif begins_like(file, EventReceipt):
             _show_event(EventReceipt.load(file).verify(epochs), as_json=as_json)
         else:
             _show_call(Receipt.load(file).verify(epochs), config.service, as_json=as_json)

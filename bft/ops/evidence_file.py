@@ -37,6 +37,8 @@ class ProvenFault:
 class EvidenceFile(ProofFile):
     """An accusation that can be verified offline. Do not trust any field until `verify` has succeeded."""
 
+    _kind = _KIND
+
     provenance: Provenance
     body: bytes  # the body of an EVIDENCE frame
 
@@ -44,10 +46,6 @@ class EvidenceFile(ProofFile):
     def of(cls, provenance: Provenance, evidence: Evidence) -> Self:
         """Create the file for evidence that was signed in the epoch of `provenance`."""
         return cls(provenance, encode_body(evidence)[1])
-
-    @staticmethod
-    def _kind() -> ProofKind:
-        return _KIND
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:

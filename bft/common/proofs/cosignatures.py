@@ -7,18 +7,15 @@ its own key after verifying the signatures of f + 1 replicas, and the witnesses 
 import re
 from base64 import b64decode, b64encode
 from binascii import Error as NoBase64
-from hashlib import sha256
 from typing import Final, NamedTuple, Self
 
-from bft.execution.journal.notes import key_id, verifier_key
-from bft_crypto.keys import InvalidKey, PublicKey
+from bft.execution.journal.notes import ED25519, KEY_ID_BYTES, key_id, verifier_key
+from bft_crypto.keys import SIGNATURE_SIZE, InvalidKey, PublicKey
 from bft_crypto.verifier import verify
 
 _COSIGNING: Final = b"\x04"  # the key type for cosignatures
 _KEY: Final = re.compile(r"([!-*,-~]{1,255})\+([0-9a-f]{8})\+([A-Za-z0-9+/]{44})")
-_ID_BYTES: Final = 4
 _TIME_BYTES: Final = 8
-_SIGNATURE_BYTES: Final = 64
 
 
 class NoteKey(NamedTuple):
@@ -44,25 +41,21 @@ class NoteKey(NamedTuple):
         raise ValueError(f"expected an Ed25519 key {kind} in the form NAME+ID+KEY")
 
     def __str__(self) -> str:
-        if not self.is_witness:
-            return verifier_key(self.name, self.key)
-        return f"{self.name}+{self._id.hex()}+{b64encode(_COSIGNING + self.key).decode()}"
+        return verifier_key(self.name, self.key, self._type)
 
     @property
-    def _id(self) -> bytes:
-        if not self.is_witness:
-            return key_id(self.name, self.key)
-        return sha256(self.name.encode() + b"\n" + _COSIGNING + self.key).digest()[:_ID_BYTES]
+    def _type(self) -> bytes:
+        return _COSIGNING if self.is_witness else ED25519
 
     def line(self, signature: bytes) -> bytes:
         """Format a signature made with this key as a line of a note."""
-        return f"— {self.name} {b64encode(self._id + signature).decode()}\n".encode()
+        return f"— {self.name} {b64encode(key_id(self.name, self.key, self._type) + signature).decode()}\n".encode()
 
     def signed_line(self, text: bytes, lines: bytes) -> bytes:
         """Return the first of the untrusted `lines` that is this key's signature on `text`, or b"" if there is none."""
         for line in lines.splitlines(keepends=True):
             try:
-                signature = b64decode(line.rpartition(b" ")[2])[_ID_BYTES:]
+                signature = b64decode(line.rpartition(b" ")[2])[KEY_ID_BYTES:]
             except NoBase64:
                 continue
             if line == self.line(signature) and self._verifies(text, signature):
@@ -73,7 +66,7 @@ class NoteKey(NamedTuple):
         if self.is_witness:
             text = b"cosignature/v1\ntime %d\n%s" % (int.from_bytes(signature[:_TIME_BYTES]), text)
             signature = signature[_TIME_BYTES:]
-        return len(signature) == _SIGNATURE_BYTES and verify(self.key, text, signature)
+        return len(signature) == SIGNATURE_SIZE and verify(self.key, text, signature)
 
 
 def split_note(note: bytes) -> tuple[bytes, bytes]:

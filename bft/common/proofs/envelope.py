@@ -6,7 +6,7 @@ docs/reference/files.md. All future formats will also begin with a short array, 
 
 from abc import ABC, abstractmethod
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
 
 from msgspec import Struct
 
@@ -71,11 +71,12 @@ class ProofFile(ABC):
     """Base class for claims that are stored in a file and have exactly one valid encoding."""
 
     __slots__ = ()
+    _kind: ClassVar[ProofKind]
 
     @classmethod
     def load(cls, path: str | Path) -> Self:
         """Load a file written by `save`. Raises VerificationFailed if it is malformed, or OSError."""
-        return cls._decode(cls._kind().read(path), path)
+        return cls._decode(cls._kind.read(path), path)
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -84,7 +85,7 @@ class ProofFile(ABC):
 
     def encode(self) -> bytes:
         """Return the contents of the file as bytes."""
-        return self._kind().wrap(pack(self._fields()))
+        return self._kind.wrap(pack(self._fields()))
 
     def save(self, path: str | Path) -> None:
         """Write the file atomically and durably, replacing any existing file. Raises OSError."""
@@ -93,13 +94,9 @@ class ProofFile(ABC):
     @classmethod
     def _decode(cls, data: bytes, origin: object) -> Self:
         try:
-            return cls._decode_content(cls._kind().unwrap(data, origin))
+            return cls._decode_content(cls._kind.unwrap(data, origin))
         except InvalidMessage as error:
-            raise VerificationFailed(f"not {cls._kind().name}: {error}") from error
-
-    @staticmethod
-    @abstractmethod
-    def _kind() -> ProofKind: ...
+            raise VerificationFailed(f"not {cls._kind.name}: {error}") from error
 
     @classmethod
     @abstractmethod
@@ -109,6 +106,13 @@ class ProofFile(ABC):
     @abstractmethod
     def _fields(self) -> tuple[object, ...]:
         """Return the items that make up the content."""
+
+
+def begins_like(path: Path, kind: type[ProofFile]) -> bool:
+    """Return whether a file begins like one that `kind.save` writes. Raises OSError."""
+    envelope = kind._kind  # noqa: SLF001 (not for users of the class)
+    with path.open("rb") as file:
+        return envelope.begins(file.read(len(envelope.wrap(b""))))
 
 
 class Provenance(NamedTuple):

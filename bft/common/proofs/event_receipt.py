@@ -41,13 +41,11 @@ class VerifiedEvent:
 class EventReceipt(ProofFile):
     """A receipt for an event, which can be verified offline. Do not trust any field until `verify` has succeeded."""
 
+    _kind = _KIND
+
     provenance: Provenance
     leaf: bytes  #: The encoded event, including its salt.
     journal: JournalPath
-
-    @staticmethod
-    def _kind() -> ProofKind:
-        return _KIND
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:
@@ -90,9 +88,3 @@ def receipt_of_event(provenance: Provenance, signed: SignedEntry, batch: Journal
     """Create the receipt for the event at index `place` in the batch's events."""
     leaves = [event.leaf for event in batch.events]
     return EventReceipt(provenance, leaves[place], JournalPath.of(signed, leaves, place))
-
-
-def is_event_receipt(path: Path) -> bool:
-    """Return whether a file begins like one written by `EventReceipt.save`. Raises OSError."""
-    with path.open("rb") as file:
-        return _KIND.begins(file.read(len(_KIND.wrap(b""))))

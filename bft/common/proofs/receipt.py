@@ -111,6 +111,8 @@ class Verified:
 class Receipt(ProofFile):
     """A receipt for an operation, which can be verified offline. Do not trust any field until `verify` succeeds."""
 
+    _kind = _KIND
+
     provenance: Provenance
     request: bytes  #: The payload of the REQUEST, exactly as the client signed it.
     signature: bytes  #: The client's signature.
@@ -123,10 +125,6 @@ class Receipt(ProofFile):
     journal: JournalPath | None = None  #: The path to a journal checkpoint. It replaces the vouchers for a past call.
 
     # --- from and to bytes
-
-    @staticmethod
-    def _kind() -> ProofKind:
-        return _KIND
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:

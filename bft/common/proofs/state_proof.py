@@ -63,6 +63,8 @@ class ProvenState:
 class StateProof(ProofFile):
     """A proof of a stored value, which can be verified offline. Do not trust any field until `verify` has succeeded."""
 
+    _kind = _KIND
+
     provenance: Provenance
     key: bytes
     checkpoints: SignedCheckpoints
@@ -97,10 +99,6 @@ class StateProof(ProofFile):
         )
 
     # --- from and to bytes
-
-    @staticmethod
-    def _kind() -> ProofKind:
-        return _KIND
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:
@@ -160,9 +158,3 @@ class StateProof(ProofFile):
         if value is None:
             raise VerificationFailed("the certified state does not contain the referred record")
         return self.referred_key, value
-
-
-def is_state_proof(path: Path) -> bool:
-    """Return whether a file begins like one written by `StateProof.save`. Raises OSError."""
-    with path.open("rb") as file:
-        return _KIND.begins(file.read(len(_KIND.wrap(b""))))

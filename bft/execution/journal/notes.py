@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 from bft.execution.journal.sizes import NOTE_BYTES_MAX
 from bft.protocol.messages import Digest
 
-_ED25519: Final = b"\x01"
-_KEY_ID_BYTES: Final = 4
+ED25519: Final = b"\x01"  # the type of a key that signs notes
+KEY_ID_BYTES: Final = 4
 _TEXT: Final = re.compile(rb"([!-~]+)\n(0|[1-9][0-9]{0,18})\n([A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=)\n")
 _LINE: Final = re.compile("— ([^ \n]+) ((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?)\n".encode())
 
@@ -25,14 +25,14 @@ def origin_of(cluster: str) -> str:
     return f"bft/{cluster}"
 
 
-def key_id(origin: str, key: bytes) -> bytes:
-    """Return the four bytes that identify a replica's key in a signature line."""
-    return sha256(origin.encode() + b"\n" + _ED25519 + key).digest()[:_KEY_ID_BYTES]
+def key_id(origin: str, key: bytes, key_type: bytes = ED25519) -> bytes:
+    """Return the four bytes that identify a key in a signature line."""
+    return sha256(origin.encode() + b"\n" + key_type + key).digest()[:KEY_ID_BYTES]
 
 
-def verifier_key(origin: str, key: bytes) -> str:
-    """Format a replica's key in the way that other verifiers of signed notes expect."""
-    return f"{origin}+{key_id(origin, key).hex()}+{b64encode(_ED25519 + key).decode()}"
+def verifier_key(origin: str, key: bytes, key_type: bytes = ED25519) -> str:
+    """Format a key in the way that other verifiers of signed notes expect."""
+    return f"{origin}+{key_id(origin, key, key_type).hex()}+{b64encode(key_type + key).decode()}"
 
 
 class JournalCheckpoint(NamedTuple):
@@ -66,4 +66,4 @@ def read_note(note: bytes) -> tuple[JournalCheckpoint, list[tuple[bytes, bytes]]
         raise ValueError("not a signed note: expected the journal's name, size and root, followed by signatures")
     signed = [b64decode(line[2]) for line in found if line and line[1] == claim[1]]
     checkpoint = JournalCheckpoint(claim[1].decode(), int(claim[2]), b64decode(claim[3]))
-    return checkpoint, [(each[:_KEY_ID_BYTES], each[_KEY_ID_BYTES:]) for each in signed]
+    return checkpoint, [(each[:KEY_ID_BYTES], each[KEY_ID_BYTES:]) for each in signed]

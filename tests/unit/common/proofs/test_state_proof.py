@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.common.proofs.envelope import Provenance
+from bft.common.proofs.envelope import Provenance, begins_like
 from bft.common.proofs.receipt import Receipt
-from bft.common.proofs.state_proof import ProvenState, StateProof, is_state_proof
+from bft.common.proofs.state_proof import ProvenState, StateProof
 from bft.errors import VerificationFailed
 from bft.execution.state.tree_keys import application_key
 from bft.protocol.parameters import Parameters
@@ -42,7 +42,7 @@ def test_a_saved_proof_is_small_and_distinguishable_from_a_receipt(tmp_path):
     path = tmp_path / "k7.proof"
     PROOF.save(path)
     assert path.stat().st_size < 4000
-    assert is_state_proof(path)
+    assert begins_like(path, StateProof)
     assert StateProof.load(path) == PROOF
     with pytest.raises(VerificationFailed):
         Receipt.load(path)

@@ -9,18 +9,8 @@ from the client and from a backup.
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from bft.common.codec import (
-    Claim,
-    Decoded,
-    Limits,
-    MessageType,
-    decode_body,
-    encode_payload,
-    message_type,
-)
-from bft.common.codec.signer import (
-    VerifiedStatements,
-)
+from bft.common.codec import Claim, Decoded, Limits, MessageType, decode_body, encode_payload, message_type
+from bft.common.codec.signer import VerifiedStatements
 from bft.consensus.evidence import proves
 from bft.consensus.new_view import valid_new_view, valid_view_change
 from bft.errors import InvalidMessage
@@ -54,29 +44,8 @@ from bft_crypto.verifier import verify
 _REQUEST: Final = MessageType.REQUEST  # looking up a member of an Enum is slow
 _BAD_NEW_VIEW: Final = "invalid NEW-VIEW: it does not follow from the VIEW-CHANGEs that it contains"
 _BAD_CHECKPOINT: Final = "invalid checkpoint certificate: expected matching CHECKPOINTs from a quorum of replicas"
-_NOT_FOR_THE_CORE: Final = frozenset(  # a HELLO opens a connection and is not valid later
-    {
-        MessageType.SHORT_NEW_VIEW,
-        MessageType.HELLO,
-        MessageType.EPOCH_PROOFS,
-        MessageType.REPLIES,
-        MessageType.EARLY_REPLY,
-        MessageType.REFUSAL,
-        MessageType.QUERY,
-        MessageType.QUERY_ANSWER,
-        MessageType.WATCH,
-        MessageType.WATCH_ANSWER,
-        MessageType.WATCH_PROGRESS,
-        MessageType.PROVE,
-        MessageType.PROOF,
-        MessageType.ASK_JOURNAL,
-        MessageType.JOURNAL_NOTE,
-        MessageType.ASK_RECEIPT,
-        MessageType.ASK_EVENT_RECEIPT,
-        MessageType.ASK_USER_RECEIPT,
-        MessageType.RECEIPT,
-    }
-)
+# A peer may send these too, but two belong to the greeting, and the third needs `open_short_new_view`.
+_NOT_FOR_THE_CORE: Final = frozenset({MessageType.HELLO, MessageType.EPOCH_PROOFS, MessageType.SHORT_NEW_VIEW})
 
 
 class Authenticator:
@@ -99,6 +68,7 @@ class Authenticator:
         self._keys = tuple(PublicKey(key).raw for key in replica_keys)
         self._domain = domain
         self.limits = limits
+        self._peer_types = limits.peer.keys() - _NOT_FOR_THE_CORE
         self._quorums = Quorums.of(limits.n)
         self._verified = VerifiedStatements(limits.parameters) if verified is None else verified
         self.verifications = 0  # the number of signatures verified, not counting cache hits
@@ -230,7 +200,7 @@ class Authenticator:
     def _decode_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> Decoded[PeerMessage]:
         if not 0 <= sender < self.limits.n:
             raise InvalidMessage(f"invalid sender: there is no replica {sender} in a cluster of {self.limits.n}")
-        if frame_type in _NOT_FOR_THE_CORE:
+        if frame_type not in self._peer_types:
             raise InvalidMessage(f"frames of type {frame_type} are not allowed between replicas")
         return decode_body(frame_type, body, self.limits)
 

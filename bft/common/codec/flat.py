@@ -12,6 +12,7 @@ A string inside a tuple is limited in characters, so the message's `check` must 
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from enum import Flag, auto
 from functools import cached_property
 from typing import Any, Final, TypeVar
@@ -108,25 +109,18 @@ class _Field:
         return self._size if self._room is None else HEAD + self._room(parameters)
 
 
+@dataclass(frozen=True)
 class Declaration:
     """Everything that the codec knows about one flat message.  See `flat` for the arguments.
 
     The size limit and the reader are derived on first use, because most programs receive only a few types of message.
     """
 
-    def __init__(
-        self,
-        message: type[Struct],
-        kind: MessageType,
-        channels: Channel,
-        check: Callable[[Any], None] | None,
-        frame_bytes_max: Callable[[Parameters], int] | None,
-    ) -> None:
-        self.kind: Final = kind
-        self.channels: Final = channels
-        self.message: Final = message
-        self._check = check
-        self._frame_bytes_max = frame_bytes_max
+    message: type[Struct]
+    kind: MessageType
+    channels: Channel
+    check: Callable[[Any], None] | None
+    frame_bytes_max: Callable[[Parameters], int] | None
 
     @cached_property
     def _fields(self) -> list[_Field]:
@@ -150,14 +144,14 @@ class Declaration:
         for index, field in self._checked:
             field.check(values[index])
         message = self.message(*values)
-        if self._check is not None:
-            self._check(message)
+        if self.check is not None:
+            self.check(message)
         return message
 
     def bound(self, parameters: Parameters) -> int:
         """Return the maximum size of a frame of this type, excluding its length field."""
-        if self._frame_bytes_max is not None:
-            return self._frame_bytes_max(parameters)
+        if self.frame_bytes_max is not None:
+            return self.frame_bytes_max(parameters)
         return VERSION_AND_TYPE + 1 + sum([field.size(parameters) for field in self._fields])
 
 

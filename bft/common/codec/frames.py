@@ -8,7 +8,7 @@ from msgspec.structs import astuple
 
 from bft.common.codec.flat import DECLARATIONS, Flat
 from bft.common.codec.sizes import VERSION_AND_TYPE
-from bft.common.codec.statements import message_type, signed_fields, stable_fields
+from bft.common.codec.statements import message_type, signed_all, signed_fields
 from bft.common.codec.transport_messages import Replies
 from bft.common.codec.versions import INTRODUCED_IN
 from bft.common.codec.wire import MessageType
@@ -64,12 +64,8 @@ def introduced_in(message: FrameMessage) -> int:
     return INTRODUCED_IN[frame_type(message)]
 
 
-def _signed_all(statements: tuple[Authenticated[Any], ...]) -> tuple[tuple[bytes, bytes], ...]:
-    return tuple([(s.payload, s.signature) for s in statements])
-
-
 def _batch_fields(batch: Batch) -> tuple[Any, ...]:
-    fields = (batch.time_ns, _signed_all(batch.requests), tuple([_evidence_fields(e) for e in batch.evidence]))
+    fields = (batch.time_ns, signed_all(batch.requests), tuple([_evidence_fields(e) for e in batch.evidence]))
     return (*fields, batch.reading_ns) if batch.reading_ns else fields
 
 
@@ -89,16 +85,16 @@ def _status_fields(m: Status) -> tuple[Any, ...]:
 
 
 def _short_new_view_fields(m: ShortNewView) -> tuple[Any, ...]:
-    return (m.view, m.digests, _signed_all(m.view_changes), _signed_all(m.pre_prepares), m.replica, m.signature)
+    return (m.view, m.digests, signed_all(m.view_changes), signed_all(m.pre_prepares), m.replica, m.signature)
 
 
 def _batches_fields(m: Batches) -> tuple[Any, ...]:
-    return (tuple([(_batch_fields(c.batch), _signed_all(c.commits)) for c in m.batches]),)
+    return (tuple([(_batch_fields(c.batch), signed_all(c.commits)) for c in m.batches]),)
 
 
 def _reply_stable_fields(m: ReplyStable) -> tuple[Any, ...]:
     votes = tuple([(int(message_type(v.message)), signed_fields(v)) for v in m.votes])
-    return (m.nonce, m.view, stable_fields(m.stable), votes, _signed_all(m.view_changes))
+    return (m.nonce, m.view, signed_all(m.stable.checkpoints), votes, signed_all(m.view_changes))
 
 
 def _replies_fields(m: Replies) -> tuple[Any, ...]:
@@ -126,7 +122,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Batches: (MessageType.BATCHES, _batches_fields),
     FetchBodies: (MessageType.FETCH_BODIES, lambda m: (m.digests,)),
     Bodies: (MessageType.BODIES, lambda m: (tuple([_batch_fields(b) for b in m.batches]),)),
-    StableCheckpoint: (MessageType.STABLE_CHECKPOINT, lambda m: (stable_fields(m.certificate),)),
+    StableCheckpoint: (MessageType.STABLE_CHECKPOINT, lambda m: (signed_all(m.certificate.checkpoints),)),
     FetchState: (MessageType.FETCH_STATE, lambda m: (m.seq, m.names)),
     StateChunk: (MessageType.STATE_CHUNK, lambda m: (m.seq, m.nodes)),
     ReplyStable: (MessageType.REPLY_STABLE, _reply_stable_fields),

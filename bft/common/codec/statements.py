@@ -115,23 +115,22 @@ def signed_fields(statement: Authenticated[SignedMessage]) -> tuple[bytes, bytes
     return (statement.payload, statement.signature)
 
 
-def stable_fields(certificate: CheckpointCertificate) -> tuple[Any, ...]:
-    """Return the wire representation of a checkpoint certificate."""
-    return tuple(signed_fields(c) for c in certificate.checkpoints)
+def signed_all(statements: tuple[Authenticated[Any], ...]) -> tuple[tuple[bytes, bytes], ...]:
+    """Return the wire representation of an array of signed statements."""
+    return tuple([(s.payload, s.signature) for s in statements])
 
 
 def prepared_fields(certificate: PreparedCertificate) -> tuple[Any, ...]:
     """Return the wire representation of a prepared certificate."""
-    return (signed_fields(certificate.header), tuple(signed_fields(p) for p in certificate.prepares))
+    return (signed_fields(certificate.header), signed_all(certificate.prepares))
 
 
 def _view_change_fields(m: ViewChange) -> tuple[Any, ...]:
-    return (m.view, stable_fields(m.stable), tuple(prepared_fields(c) for c in m.prepared), m.replica)
+    return (m.view, signed_all(m.stable.checkpoints), tuple(prepared_fields(c) for c in m.prepared), m.replica)
 
 
 def _new_view_fields(m: NewView) -> tuple[Any, ...]:
-    view_changes = tuple(signed_fields(v) for v in m.view_changes)
-    return (m.view, view_changes, tuple(signed_fields(p) for p in m.pre_prepares), m.replica)
+    return (m.view, signed_all(m.view_changes), signed_all(m.pre_prepares), m.replica)
 
 
 _PAYLOADS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]] = {

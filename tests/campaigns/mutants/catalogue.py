@@ -2724,7 +2724,7 @@ MUTANTS = (
     Mutant(
         "codec: a string's limit counts characters", _FLAT, "text(value, self.name, _length_max(self.kind))", "pass"
     ),
-    Mutant("codec: a flat message's own check is skipped", _FLAT, "self._check(message)", "pass"),
+    Mutant("codec: a flat message's own check is skipped", _FLAT, "self.check(message)", "pass"),
     Mutant("codec: a flat message may contain a negative number", _FLAT, "return NATURAL", "return int"),
     Mutant("codec: every connection accepts every flat message", _FLAT, " if channel in each.channels", ""),
     Mutant("wire: a frame may be newer than its connection", _SPLITTER, "if version > self.wire_version:", "if False:"),

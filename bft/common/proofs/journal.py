@@ -102,7 +102,10 @@ def read_batch(entry: JournalEntry, record: bytes, limits: Limits, *, with_evide
         fields = decode_record(record)
         requests = cast("list[Authenticated[Request]]", [statement(MessageType.REQUEST, s) for s in fields.requests])
         pairs = [(statement(*proof[:2]), statement(*proof[2:])) for proof in fields.evidence if with_evidence]
-        outcomes = [_outcome(entry, *each) for each in zip(requests, fields.outcomes, strict=True)]
+        outcomes = [
+            outcome_of(request, item, seq=entry.seq, time_ns=entry.time_ns) if isinstance(item, NewOutcome) else item
+            for request, item in zip(requests, fields.outcomes, strict=True)
+        ]
     except (ValueError, InvalidMessage) as error:
         raise VerificationFailed(f"the journal record of batch {entry.seq} is malformed: {error}") from error
     evidence = [Evidence(*cast("tuple[Authenticated[Statement], Authenticated[Statement]]", pair)) for pair in pairs]
@@ -134,20 +137,17 @@ def verify_batch(entry: JournalEntry, record: bytes, epochs: Epochs) -> JournalB
     return read
 
 
-def _outcome(
-    entry: JournalEntry, request: Authenticated[Request], item: NewOutcome | bytes | None
-) -> Outcome | bytes | None:
-    if not isinstance(item, NewOutcome):
-        return item
+def outcome_of(request: Authenticated[Request], item: NewOutcome, *, seq: Seq, time_ns: int) -> Outcome:
+    """Reconstruct the outcome that the replicas signed for a request in batch `seq`."""
     message = request.message
     return Outcome(
         client=message.client,
         session=message.session,
         number=message.number,
         request_digest=request.digest,
-        seq=entry.seq,
+        seq=seq,
         status=item.status,
         results=item.results,
         name=item.name,
-        time_ns=entry.time_ns,
+        time_ns=time_ns,
     )

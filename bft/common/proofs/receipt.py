@@ -27,9 +27,10 @@ from bft.common.proofs.envelope import (
     statement_in,
 )
 from bft.common.proofs.epochs import Epochs, keys_of
-from bft.common.proofs.journal import JournalBatch
+from bft.common.proofs.journal import JournalBatch, outcome_of
 from bft.common.proofs.journal_path import FIELDS, JournalPath, SignedEntry, sides_of
 from bft.errors import InvalidMessage, VerificationFailed
+from bft.execution.journal.records import NewOutcome
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import (
@@ -224,17 +225,8 @@ class Receipt(ProofFile):
     def _outcome(self, request: Request) -> Outcome:
         """Reconstruct the outcome that the replicas must have signed."""
         signed = Authenticated(request, self.request, self.signature)
-        return Outcome(
-            client=request.client,
-            session=request.session,
-            number=request.number,
-            request_digest=signed.digest,
-            seq=self.seq,
-            status=ReplyStatus.EXECUTED,
-            results=self.results,
-            name=self.name,
-            time_ns=self.time_ns,
-        )
+        claimed = NewOutcome(ReplyStatus.EXECUTED, self.name, self.results)
+        return outcome_of(signed, claimed, seq=self.seq, time_ns=self.time_ns)
 
     def _verify_vouchers(self, leaf: bytes, config: ClusterConfig, limits: Limits) -> tuple[ReplicaId, ...]:
         """Check that at least f+1 replicas signed the outcome, and return their ids."""

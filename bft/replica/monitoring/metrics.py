@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -65,27 +65,27 @@ _NO_CAUSES: Final = {cause.label: 0 for cause in ViewChangeCause}
 
 def exposition(status: ProcessStatus) -> bytes:
     """Render a status document as metrics in the Prometheus text format."""
-    registry = CollectorRegistry()
-    registry.register(StatusCollector(status))
-    return generate_latest(registry)
+    return generate_latest(StatusCollector(status))
 
 
 def expiry_metric(ends_s: Mapping[str, int]) -> Metric:
     """Return the expiry times of certificates, by holder."""
-    family = GaugeMetricFamily(
-        "bft_certificate_expiry_timestamp_seconds", "When a holder's certificate expires", labels=["holder"]
-    )
-    for holder, end_s in ends_s.items():
-        family.add_metric([holder], end_s)
+    return _gauges("bft_certificate_expiry_timestamp_seconds", "When a holder's certificate expires", "holder", ends_s)
+
+
+def _gauges(name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
+    """Return a gauge with one series for each key of `values`."""
+    family = GaugeMetricFamily(name, text, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
     return family
 
 
-def _crowded(connections: Mapping[str, int]) -> Metric:
-    family = GaugeMetricFamily(
-        "bft_crowded_identity_connections", "Connections of an identity that is near its limit", labels=["holder"]
-    )
-    for holder, count in connections.items():
-        family.add_metric([holder], count)
+def _counters(name: str, text: str, label: str, counts: Mapping[str, int]) -> Metric:
+    """Return a counter with one series for each key of `counts`."""
+    family = CounterMetricFamily(name, text, labels=[label])
+    for key, count in counts.items():
+        family.add_metric([key], count)
     return family
 
 
@@ -142,39 +142,28 @@ class StatusCollector(Collector):
             limit.add_metric([quota.scope, quota.unit], quota.limit)
         yield used
         yield limit
-        queues = GaugeMetricFamily("bft_queue", "Length of each queue", labels=["queue"])
-        for name, size in status.queues.items():
-            queues.add_metric([name], size)
-        yield queues
-        yield _crowded(status.crowded_identities)
-        yield expiry_metric({each.name: each.not_after for each in status.certificates})
-        phases = GaugeMetricFamily(
-            "bft_phase_seconds", "Median time of sampled batches from one phase to the next", labels=["phase"]
+        yield _gauges("bft_queue", "Length of each queue", "queue", status.queues)
+        crowded = status.crowded_identities
+        yield _gauges(
+            "bft_crowded_identity_connections", "Connections of an identity that is near its limit", "holder", crowded
         )
-        for name, us in status.phase_us.items():
-            phases.add_metric([name], us / 1e6)
-        yield phases
+        yield expiry_metric({each.name: each.not_after for each in status.certificates})
+        phases_s = {name: us / 1e6 for name, us in status.phase_us.items()}
+        yield _gauges(
+            "bft_phase_seconds", "Median time of sampled batches from one phase to the next", "phase", phases_s
+        )
         for name, text in _COUNTERS.items():
             yield CounterMetricFamily(f"bft_{name}", text, value=getattr(status, name))
         for name, (label, text) in _BY_LABEL.items():
-            family = CounterMetricFamily(f"bft_{name}", text, labels=[label])
-            for value, count in getattr(status, name).items():
-                family.add_metric([value], count)
-            yield family
-        failures = CounterMetricFamily("bft_service_failures", "Exceptions in the service's code", labels=["occasion"])
-        for each in status.service_failures:
-            failures.add_metric([each.occasion], each.count)
-        yield failures
-        connected = GaugeMetricFamily("bft_peer_connected", "1 if connected in both directions", labels=["peer"])
-        dropped = CounterMetricFamily("bft_peer_dropped_frames", "Frames dropped before sending", labels=["peer"])
-        clones = GaugeMetricFamily("bft_peer_clones", "Other processes that use the peer's key", labels=["peer"])
-        for peer in status.peers:
-            connected.add_metric([str(peer.id)], int(peer.connected))
-            dropped.add_metric([str(peer.id)], peer.dropped_frames)
-            clones.add_metric([str(peer.id)], len(peer.clones))
-        yield connected
-        yield dropped
-        yield clones
+            yield _counters(f"bft_{name}", text, label, getattr(status, name))
+        failures: dict[str, int] = {each.occasion: each.count for each in status.service_failures}
+        yield _counters("bft_service_failures", "Exceptions in the service's code", "occasion", failures)
+        connected = {str(peer.id): int(peer.connected) for peer in status.peers}
+        yield _gauges("bft_peer_connected", "1 if connected in both directions", "peer", connected)
+        dropped = {str(peer.id): peer.dropped_frames for peer in status.peers}
+        yield _counters("bft_peer_dropped_frames", "Frames dropped before sending", "peer", dropped)
+        clones = {str(peer.id): len(peer.clones) for peer in status.peers}
+        yield _gauges("bft_peer_clones", "Other processes that use the peer's key", "peer", clones)
         disk = status.disk
         yield GaugeMetricFamily("bft_disk_free_bytes", "Free space on the data disk", value=disk.free_bytes)
         yield GaugeMetricFamily(
@@ -201,23 +190,18 @@ class StatusCollector(Collector):
             value=len(risks.throttled),
         )
         for name, (part, text) in _OF_ARCHIVES.items():
-            family = GaugeMetricFamily(f"bft_journal_archive_{name}", text, labels=["archive"])
-            for archive in risks.archives:
-                family.add_metric([archive.name], getattr(archive, part))
-            yield family
+            values = {archive.name: getattr(archive, part) for archive in risks.archives}
+            yield _gauges(f"bft_journal_archive_{name}", text, "archive", values)
 
     def _waits(self, status: ReportedStatus) -> Iterator[Metric]:
         """Yield the wait times.  Only overdue tenants get their own series, so a healthy cluster has none."""
         waits_ms = status.waits_ms
         longest_s = max(waits_ms.values(), default=0) / 1e3
         yield GaugeMetricFamily("bft_longest_wait_seconds", "Age of the oldest pending request", value=longest_s)
-        overdue = GaugeMetricFamily(
-            "bft_overdue_wait_seconds", "Age of a tenant's oldest request, if above the timeout", labels=["tenant"]
+        overdue_s = {tenant: ms / 1e3 for tenant, ms in waits_ms.items() if ms > status.request_timeout_ms}
+        yield _gauges(
+            "bft_overdue_wait_seconds", "Age of a tenant's oldest request, if above the timeout", "tenant", overdue_s
         )
-        for tenant, wait_ms in waits_ms.items():
-            if wait_ms > status.request_timeout_ms:
-                overdue.add_metric([tenant], wait_ms / 1e3)
-        yield overdue
 
     def _delays(self, status: ReportedStatus) -> Iterator[Metric]:
         delays = status.delays
@@ -226,10 +210,8 @@ class StatusCollector(Collector):
             "Recent share of the time spent waiting for a CPU",
             value=delays.cpu_wait_percent / 100,
         )
-        round_trips = GaugeMetricFamily("bft_peer_round_trip_seconds", "Recent round-trip time", labels=["peer"])
-        for peer in status.peers:
-            round_trips.add_metric([str(peer.id)], peer.round_trip_ms / 1e3)
-        yield round_trips
+        round_trips_s = {str(peer.id): peer.round_trip_ms / 1e3 for peer in status.peers}
+        yield _gauges("bft_peer_round_trip_seconds", "Recent round-trip time", "peer", round_trips_s)
         measured = status.turn_around or TurnAroundStatus()
         yield GaugeMetricFamily(
             "bft_primary_turn_around_seconds", "Mean wait of a request in this term", value=measured.mean_us / 1e6

@@ -51,7 +51,6 @@ class MonitoringServer:
         # scrape, because by then another release may have been installed over this one.
         from bft.replica.monitoring.metrics import exposition  # noqa: PLC0415
 
-        self._exposition = exposition
         self._hang = hang
         self._disk_wait_ns = disk_wait_ns
         self._address = address
@@ -59,11 +58,12 @@ class MonitoringServer:
         self._reporting: asyncio.Task[None] | None = None
         self._server = HttpServer(
             {
-                "/healthz": self._on_healthz,
-                "/readyz": self._on_readyz,
-                "/status": self._on_status,
-                "/status?root": self._on_status_with_root,
-                "/metrics": self._on_metrics,
+                # A success as long as the replica is serving, even if the *cluster* is making no progress.
+                "/healthz": lambda: Document.of({"status": "ok"}),
+                "/readyz": lambda: Document.of_probe(replica.why_not_ready()),
+                "/status": lambda: Document.of(replica.status(needs_root=False)),
+                "/status?root": lambda: Document.of(replica.status(needs_root=True)),
+                "/metrics": lambda: Document(_METRICS, exposition(replica.figures())),
             },
             strangers,
             obstacle=self._obstacle,
@@ -90,19 +90,3 @@ class MonitoringServer:
         if wait_s >= WAIT_MAX_S:
             return f"waiting for its disk: a write has been pending for {wait_s:.0f} s"
         return self._hang()
-
-    def _on_healthz(self) -> Document:
-        """Report success as long as the replica is serving, even if the *cluster* is making no progress."""
-        return Document.of({"status": "ok"})
-
-    def _on_readyz(self) -> Document:
-        return Document.of_probe(self._replica.why_not_ready())
-
-    def _on_status(self) -> Document:
-        return Document.of(self._replica.status(needs_root=False))
-
-    def _on_status_with_root(self) -> Document:
-        return Document.of(self._replica.status(needs_root=True))
-
-    def _on_metrics(self) -> Document:
-        return Document(_METRICS, self._exposition(self._replica.figures()))

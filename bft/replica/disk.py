@@ -67,7 +67,7 @@ class DataDisk:
             self._on_synced(number)
 
     def truncate(self, seq: Seq, *, saved: Seq) -> None:
-        self._data.truncate(seq, saved=saved)
+        self._data.wal.truncate(seq, saved=saved)
         self._on_truncated(seq)
 
     async def drain(self) -> None:

@@ -23,7 +23,6 @@ from bft.common.config.replica import FIRST_START
 from bft.consensus.effects import Record
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
 from bft.execution.journal.kept import HEADROOM_FILES
-from bft.protocol.messages import Seq
 from bft.replica.storage.disk_space import DiskSpace
 from bft.replica.storage.files import remove, touch
 from bft.replica.storage.first_start import LOST, Marker, Volume
@@ -36,7 +35,6 @@ from bft.replica.storage.records import (
     has_noted_loss,
     is_rejoining,
     of_epoch,
-    retained,
     still_needed,
 )
 from bft.replica.storage.snapshot import Saved, SnapshotStore, salvage_if_reported
@@ -164,10 +162,6 @@ class DataDirectory:
             self.batches.note(record, entry)
         return entry
 
-    def truncate(self, seq: Seq, *, saved: Seq | None = None) -> None:
-        """Allow the WAL to drop the records up to checkpoint `seq`.  See `Wal.truncate` for `saved`."""
-        self.wal.truncate(seq, saved=saved)
-
     def enter_epoch(self, limits: Limits) -> None:
         """Start accepting the records of the next epoch, which begins at the saved state."""
         if isinstance(self.wal, FileWal):
@@ -232,7 +226,7 @@ class DataDirectory:
         if disk_space.free_bytes < _NEXT_SEGMENTS_BYTES and disk_space.use_reserve():
             _log.warning("the disk is full and the reserve is in use: delete data from the store, or enlarge the disk")
         sync = durability is Durability.FSYNC
-        wal, found = FileWal.open(path, identity, retained, sync=sync)
+        wal, found = FileWal.open(path, identity, sync=sync)
         begins_after = limits.parameters.begins.seq
         entries = of_epoch(found, begins_after)
         if entries is None:

@@ -89,8 +89,8 @@ _RECOVERY_TYPES: Final = frozenset(
 )
 
 
-def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
-    """Return the positions of the entries that survive a truncation at stable checkpoint ``truncated``.
+def still_needed(entries: Sequence[E], truncated: Seq) -> list[E]:
+    """Return the entries that survive a truncation at stable checkpoint ``truncated``.
 
     These are all entries about later sequence numbers, the stable certificates from ``truncated`` onwards, the highest
     view left and the highest view entered, all evidence, and the last recovery.  Other entries no longer bind the
@@ -101,6 +101,7 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
     The certificate of ``truncated`` is moved to the front.  A lagging replica's saved state is older, and a replay that
     began with the watermarks of that state would ignore the votes above them.
     """
+    heads = [(entry.type, entry.seq) for entry in entries]
     begun = max((position for position, (type_, _) in enumerate(heads) if type_ == RecordType.EPOCH), default=0)
     latest = {
         wanted: max((seq for type_, seq in heads[begun:] if type_ == wanted), default=0) for wanted in _VIEW_TYPES
@@ -120,12 +121,8 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
         return seq == latest.get(RecordType(type_), seq)
 
     kept = [position for position in range(begun, len(heads)) if is_kept(position, *heads[position])]
-    return sorted(kept, key=lambda at: heads[at][0] != RecordType.EPOCH and heads[at] != (RecordType.STABLE, truncated))
-
-
-def still_needed(entries: Sequence[E], truncated: Seq) -> list[E]:
-    """Return the entries that `retained` keeps."""
-    return [entries[position] for position in retained([(entry.type, entry.seq) for entry in entries], truncated)]
+    kept.sort(key=lambda at: heads[at][0] != RecordType.EPOCH and heads[at] != (RecordType.STABLE, truncated))
+    return [entries[position] for position in kept]
 
 
 def has_noted_loss(entries: Iterable[_Head]) -> bool:
@@ -227,14 +224,10 @@ def decode_record(entry: WalEntry, limits: Limits) -> Record:
             f"the WAL contains a record of unknown type {entry.type}: run the newer version of bft that wrote it"
         ) from error
     except InvalidMessage as error:
-        raise _unreadable(entry.type, error) from error
-
-
-def _unreadable(type_: int, error: InvalidMessage) -> ForeignDataError:
-    return ForeignDataError(
-        f"could not decode a WAL record of type {type_}: {error}: run the version of bft that wrote it, with the "
-        "cluster.toml that was in use at the time"
-    )
+        raise ForeignDataError(
+            f"could not decode a WAL record of type {entry.type}: {error}: run the version of bft that wrote it, with "
+            "the cluster.toml that was in use at the time"
+        ) from error
 
 
 @cache

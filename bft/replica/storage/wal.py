@@ -13,16 +13,17 @@ import os
 import threading
 import time
 from collections.abc import Callable, Container, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from bft.errors import StorageFailure
 from bft.replica.storage import files
 from bft.replica.storage import wal_segments as segments
 from bft.replica.storage.disk_space import is_disk_full
-from bft.replica.storage.records import WalEntry
+from bft.replica.storage.records import WalEntry, still_needed
 from bft.replica.storage.wal_format import GroupKind, Identity, WalPosition
 from bft.replica.storage.wal_segments import Base, SegmentPool, StoredEntry, WalContent, WalSegment
 
@@ -38,7 +39,6 @@ SYNC_EXPECTED_NS: Final = 1_000_000  # the estimate before the first sync
 _RISE: Final = 16
 
 T = TypeVar("T")
-Retention: TypeAlias = Callable[[Sequence[tuple[int, int]], int], list[int]]
 
 
 class Wal(Protocol):
@@ -64,7 +64,7 @@ class Wal(Protocol):
         ...
 
     def truncate(self, seq: int, *, saved: int | None = None) -> None:
-        """Allow the WAL to drop the entries that `retained` no longer keeps at `seq`.
+        """Allow the WAL to drop the entries that `still_needed` no longer keeps at `seq`.
 
         The next start requires the state of checkpoint `saved` or a later one.  By default, that is `seq`.
         """
@@ -112,9 +112,7 @@ class _Job:
 class FileWal:
     """A WAL that is stored in a directory.  Create it with `open`, which also returns the existing entries."""
 
-    def __init__(
-        self, found: WalContent, pool: SegmentPool, identity: Identity, retention: Retention, *, sync: bool
-    ) -> None:
+    def __init__(self, found: WalContent, pool: SegmentPool, identity: Identity, *, sync: bool) -> None:
         self._base = found.base
         self._closed = found.closed
         self._active = found.active
@@ -124,7 +122,6 @@ class FileWal:
         self._checked: object = None  # the latest `_next` that ended without a failure of the disk
         self._sealed = not found.active.groups
         self._identity = identity
-        self._retention = retention
         self._sync = sync
         # As of `open`: the WAL relies on a saved state at or after this checkpoint.
         self.truncated = found.base.truncated
@@ -146,13 +143,7 @@ class FileWal:
 
     @classmethod
     def open(
-        cls,
-        directory: Path,
-        identity: Identity,
-        retention: Retention,
-        *,
-        sync: bool = True,
-        segment_bytes: int = SEGMENT_BYTES,
+        cls, directory: Path, identity: Identity, *, sync: bool = True, segment_bytes: int = SEGMENT_BYTES
     ) -> "tuple[FileWal, list[StoredEntry]]":
         """Open or create the WAL in `directory`, and return it with its entries.  A torn tail is discarded.
 
@@ -163,7 +154,7 @@ class FileWal:
             pool = SegmentPool(directory, identity, segment_bytes)
         except OSError as error:
             raise StorageFailure.of_file(directory, error) from error
-        return cls(found, pool, identity, retention, sync=sync), found.entries
+        return cls(found, pool, identity, sync=sync), found.entries
 
     @property
     def waiting_ns(self) -> int:
@@ -258,7 +249,7 @@ class FileWal:
     def _write_jobs(self) -> None:
         stopping = False
         while not stopping:
-            jobs = self._take_jobs()
+            jobs = [self._jobs.get(), *self._take_queued()]
             stopping = any(job.stops for job in jobs)
             done = [job.done for job in jobs if job.done is not None]
             truncated = max((job.truncated for job in jobs if job.truncated is not None), default=None)
@@ -285,14 +276,13 @@ class FileWal:
         if self._next.exception() is None:
             os.close(self._next.result().descriptor)
 
-    def _take_jobs(self) -> list[_Job]:
-        """Wait for a job, then return all queued jobs."""
-        jobs = [self._jobs.get()]
-        try:
+    def _take_queued(self) -> list[_Job]:
+        """Remove and return all queued jobs, without waiting."""
+        jobs = []
+        with suppress(Empty):
             while True:
                 jobs.append(self._jobs.get_nowait())
-        except Empty:
-            return jobs
+        return jobs
 
     def _failure(self, error: OSError) -> StorageFailure:
         """Return the failure that ends the WAL.  There is no retry: after a failed sync the disk's state is unknown."""
@@ -357,7 +347,7 @@ class FileWal:
             return
         parts: list[Base | WalSegment] = [self._base, *self._closed, self._active]
         stored = [StoredEntry(at.type, at.seq, part.path, at) for part in parts for at in part.positions]
-        kept = [stored[index] for index in self._retention([(each.type, each.seq) for each in stored], seq)]
+        kept = still_needed(stored, seq)
         if 2 * _length([each.position for each in kept]) <= sum([segment.size for segment in self._closed]):
             self._rotate_segment()
             self._replace_base([(each.path, [each.position]) for each in kept], len(self._closed), saved)
@@ -371,11 +361,11 @@ class FileWal:
         The retention rule is applied to each segment separately, so an entry may be carried over even though a later
         entry supersedes it.  This is safe, and lets a checkpoint examine only the oldest segments, not the whole WAL.
         """
-        kept = [self._kept(self._base.positions, seq)]
+        kept = [_kept(self._base.positions, seq)]
         needed = _length(kept[0])
         held = 0
         for segment in self._closed:  # sequence numbers grow, so no segment after a needed one can be dropped
-            positions = self._kept(segment.positions, seq)
+            positions = _kept(segment.positions, seq)
             needed += _length(positions)
             held += segment.size
             if 2 * needed > held or needed > SEGMENT_BYTES:
@@ -401,9 +391,6 @@ class FileWal:
         if self._next.done() and self._next.exception() is not None:
             self._next = self._pool.prepare(self._active.number + 1)  # the disk was full before
 
-    def _kept(self, positions: Sequence[WalPosition], seq: int) -> list[WalPosition]:
-        return [positions[index] for index in sorted(self._retention([(p.type, p.seq) for p in positions], seq))]
-
     def _report(self, done: "list[asyncio.Future[None]]", failure: StorageFailure | None, finished: int) -> None:
         if finished:  # before the loop's thread may write again
             self._busy_since_ns = None
@@ -420,13 +407,7 @@ class FileWal:
         if failure is not None:
             self.failed.set_result(failure)
             # The writer thread has ended, so the jobs behind the failed job fail here.
-            try:
-                while True:
-                    job = self._jobs.get_nowait()
-                    if job.done is not None:
-                        done.append(job.done)
-            except Empty:
-                pass
+            done += [job.done for job in self._take_queued() if job.done is not None]
         for future in done:
             if future.cancelled():
                 continue
@@ -434,6 +415,11 @@ class FileWal:
                 future.set_result(None)
             else:
                 future.set_exception(failure)
+
+
+def _kept(positions: Sequence[WalPosition], seq: int) -> list[WalPosition]:
+    """Return the entries of one file that are still needed, in the order of writing."""
+    return sorted(still_needed(positions, seq), key=lambda position: position.offset)
 
 
 def _length(positions: Iterable[WalPosition]) -> int:

@@ -12,7 +12,7 @@ from bft.common.config import load_cluster, load_replica
 from bft.consensus.effects import Committed
 from bft.errors import ExitCode
 from bft.protocol.messages import Authenticated, Commit
-from bft.replica.storage.records import encode_record, retained
+from bft.replica.storage.records import encode_record
 from bft.replica.storage.wal import FileWal
 from bft.replica.storage.wal_format import Identity
 from bft_crypto.keys import PrivateKey
@@ -28,7 +28,7 @@ def write_log(cluster: Path, replica: int, commits: Sequence[Authenticated[Commi
     identity = Identity(config.cluster.cluster, replica)
 
     async def write() -> None:
-        log, _ = FileWal.open(config.data, identity, retained, sync=False)
+        log, _ = FileWal.open(config.data, identity, sync=False)
         await log.append([encode_record(Committed(tuple(commits)))])
         await log.close()
 

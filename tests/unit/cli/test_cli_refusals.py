@@ -21,7 +21,7 @@ from bft.protocol import messages as m
 from bft.replica.storage import snapshot, wal_format
 from bft.replica.storage import wal_segments as segments
 from bft.replica.storage.directory import LOCK, DataDirectory
-from bft.replica.storage.records import encode_record, retained
+from bft.replica.storage.records import encode_record
 from bft.replica.storage.wal import FileWal
 from bft.replica.storage.wal_format import PAGE, Identity
 from bft_crypto.keys import PrivateKey
@@ -45,7 +45,7 @@ def write(replica_dir: Path, identity: Identity | None = None) -> None:
     )
 
     async def write_all() -> None:
-        log, _ = FileWal.open(replica_dir / "data", identity, retained, segment_bytes=SEGMENT_BYTES)
+        log, _ = FileWal.open(replica_dir / "data", identity, segment_bytes=SEGMENT_BYTES)
         for seq in range(1, 3 * SEGMENT_BYTES // PAGE):
             commit = SIGNER.sign(m.Commit(0, SAVED_AT + seq, STATE.root, identity.replica))
             await log.append([encode_record(fx.Committed((commit,)))])

@@ -11,7 +11,7 @@ from bft.common.codec import Limits
 from bft.common.config import Durability, load_replica
 from bft.errors import DataDirectoryError, ExitCode
 from bft.replica.storage.directory import DataDirectory, DirectoryLock
-from bft.replica.storage.records import RecordType, WalEntry, retained
+from bft.replica.storage.records import RecordType, WalEntry
 from bft.replica.storage.wal import FileWal
 from bft.replica.storage.wal_format import Identity
 
@@ -40,7 +40,7 @@ def open_data(replica_dir: Path) -> None:
 
 def append(replica_dir: Path, *entries: WalEntry) -> None:
     async def append() -> None:
-        log, _ = FileWal.open(replica_dir / "data", identity_of(replica_dir), retained)
+        log, _ = FileWal.open(replica_dir / "data", identity_of(replica_dir))
         await log.append(entries)
         await log.close()
 

@@ -18,7 +18,7 @@ from bft.protocol import messages as m
 from bft.replica.storage import wal_segments as segments
 from bft.replica.storage.directory import DirectoryLock, begin
 from bft.replica.storage.first_start import LOST
-from bft.replica.storage.records import encode_record, retained
+from bft.replica.storage.records import encode_record
 from bft.replica.storage.repair import set_aside
 from bft.replica.storage.snapshot import SnapshotStore
 from bft.replica.storage.wal import FileWal
@@ -223,7 +223,7 @@ async def test_batches_that_were_accepted_again_survive_truncations_and_restarts
             await data.wal.append([data.encode(record) for record in records])
             if seq % 4 == 0:
                 data.snapshots.save(stable(seq - 4), TOP)
-                data.truncate(seq - 4)
+                data.wal.truncate(seq - 4)
         await data.close()
         latest = [record for record in latest if encode_record(record).seq > restart * 16 + 12]
     assert not (path / "base-0000000001").exists()
@@ -239,7 +239,7 @@ async def test_a_wal_truncated_past_the_saved_state_starts_at_the_checkpoint_cer
         records = [accepted_in(0, seq=seq)[0], *[accepted_in(0, 1, seq=seq - 2)[1]] * (seq > 2)]
         await data.wal.append([data.encode(record) for record in records])
     await data.wal.append([data.encode(fx.Stable(stable(24)))])
-    data.truncate(24, saved=4)
+    data.wal.truncate(24, saved=4)
     await data.close()
     later = [accepted_in(0, seq=seq)[0] for seq in (25, 26)]
     assert (await recovered(path)).records == [fx.Stable(stable(24)), *later]
@@ -269,7 +269,7 @@ async def test_a_truncated_wal_without_its_snapshot_is_refused(path, saved):
         snapshots = SnapshotStore(path, OURS, LIMITS)
         snapshots.save(saved, TOP)
         snapshots.close()
-    wal, _ = FileWal.open(path, OURS, retained, segment_bytes=8 * PAGE)
+    wal, _ = FileWal.open(path, OURS, segment_bytes=8 * PAGE)
     await wal.append([encode_record(fx.Stable(stable(8)))])
     for _ in range(40):
         await wal.append([encode_record(commit(8))])

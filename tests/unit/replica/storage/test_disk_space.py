@@ -68,7 +68,7 @@ async def test_a_frequently_truncated_wal_keeps_few_segments_on_a_small_disk(dis
     data, _ = open_directory(disk / "data")
     for seq in range(1, 100):
         await data.wal.append([WalEntry(encode_record(commit(seq)).type, seq, bytes(MEGABYTE // 4))])
-        data.truncate(seq)
+        data.wal.truncate(seq)
         assert len(list((disk / "data").glob("log-*[0-9]"))) <= 3
     await data.close()
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.replica.storage.records import RecordType, WalEntry, epoch_begins, is_rejoining, of_epoch, retained
+from bft.replica.storage.records import RecordType, WalEntry, epoch_begins, is_rejoining, of_epoch, still_needed
 
 OLD, NEW = WalEntry(RecordType.LEFT_VIEW, 50, b"old"), WalEntry(RecordType.LEFT_VIEW, 2, b"new")
 
@@ -22,8 +22,7 @@ def test_an_epoch_without_a_start_record_has_no_wal_entries():
 def test_retention_keeps_the_current_view_change_despite_higher_views_in_older_epochs():
     """Otherwise the WAL would forget the VIEW-CHANGE, and the replica could vote again in a view that it left."""
     wal = [OLD, epoch_begins(128), NEW]
-    kept = retained([(entry.type, entry.seq) for entry in wal], 128)
-    assert [wal[position] for position in kept] == [epoch_begins(128), NEW]
+    assert still_needed(wal, 128) == [epoch_begins(128), NEW]
 
 
 @pytest.mark.parametrize(

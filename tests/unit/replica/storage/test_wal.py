@@ -12,7 +12,7 @@ import pytest
 from bft.errors import DataDirectoryError, ExitCode, StorageFailure
 from bft.replica.storage import files
 from bft.replica.storage import wal as log_module
-from bft.replica.storage.records import RecordType, WalEntry, retained
+from bft.replica.storage.records import RecordType, WalEntry, still_needed
 from bft.replica.storage.wal import FileWal
 from bft.replica.storage.wal_format import PAGE, GroupKind, Identity, Key, encode_group, read_content
 from bft.replica.storage.wal_segments import load
@@ -28,7 +28,7 @@ def entries(*seqs: int, payload: bytes = b"payload") -> list[WalEntry]:
 
 
 def open_log(directory, identity=OURS, **options):
-    wal, stored = FileWal.open(directory, identity, retained, **options)
+    wal, stored = FileWal.open(directory, identity, **options)
     return wal, list(load(stored))
 
 
@@ -460,6 +460,12 @@ async def test_recovery_rewrites_entries_that_may_not_have_reached_the_disk(tmp_
     assert (file.read_bytes()[last : last + PAGE], last) in rewritten
 
 
+def kept_places(heads: list[tuple[RecordType, int]], truncated: int) -> list[int]:
+    """The places of the entries, given by type and sequence number, that survive a truncation."""
+    numbered = [WalEntry(type_, seq, bytes([place])) for place, (type_, seq) in enumerate(heads)]
+    return [entry.payload[0] for entry in still_needed(numbered, truncated)]
+
+
 def test_retention_keeps_the_highest_view_recent_certificates_and_all_evidence():
     heads = [
         (RecordType.LEFT_VIEW, 1),
@@ -475,7 +481,7 @@ def test_retention_keeps_the_highest_view_recent_certificates_and_all_evidence()
         (RecordType.CHECKPOINT_TAKEN, 10),
         (RecordType.FETCHED, 12),
     ]
-    assert [heads[i] for i in sorted(retained(heads, 10))] == [
+    assert [heads[i] for i in sorted(kept_places(heads, 10))] == [
         (RecordType.LEFT_VIEW, 4),
         (RecordType.ENTERED_VIEW, 3),
         (RecordType.PREPARED, 11),
@@ -490,8 +496,8 @@ def test_retention_keeps_the_records_of_an_unfinished_recovery():
     asked, amnesia, resumed = (
         (type_, 0) for type_ in (RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED)
     )
-    assert retained([asked, amnesia, resumed, asked, amnesia], 10) == [2, 3, 4]
-    assert retained([asked, amnesia, amnesia], 10) == [0, 1, 2]
+    assert kept_places([asked, amnesia, resumed, asked, amnesia], 10) == [2, 3, 4]
+    assert kept_places([asked, amnesia, amnesia], 10) == [0, 1, 2]
 
 
 @pytest.mark.parametrize("spare_ns", [0, AGES_NS], ids=["writer thread", "inline"])
@@ -509,5 +515,5 @@ def test_retention_keeps_the_clean_shutdown_record_until_signing_resumes():
     stopped, asked, resumed = (
         (type_, 0) for type_ in (RecordType.STOPPED, RecordType.ASKED, RecordType.SIGNING_RESUMED)
     )
-    assert retained([resumed, stopped, asked], 10) == [0, 1, 2]
-    assert retained([resumed, stopped, asked, resumed], 10) == [3]
+    assert kept_places([resumed, stopped, asked], 10) == [0, 1, 2]
+    assert kept_places([resumed, stopped, asked, resumed], 10) == [3]

@@ -56,7 +56,7 @@ async def test_a_batch_stays_readable_while_truncations_move_it(path: Path, monk
     await data.wal.append([data.encode(far := body(1000))])
     for seq in range(1, 100):
         written = data.wal.append([data.encode(latest := body(seq))])
-        data.truncate(seq - 1)
+        data.wal.truncate(seq - 1)
         while not written.done():
             assert is_read_back(data, far)
             assert is_read_back(data, latest)
@@ -94,7 +94,7 @@ async def test_a_truncation_carries_over_at_most_one_segment(path: Path) -> None
     for seq in range(1, 41):
         await data.wal.append([data.encode(body(seq if seq % 4 else 100 + seq, size=1_000_000))])
     data.snapshots.save(stable(64), TOP)
-    data.truncate(64)
+    data.wal.truncate(64)
     await data.close()
     ((number, base),) = segments.numbered(path, segments.BASE)
     assert number > 1

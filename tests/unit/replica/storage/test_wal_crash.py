@@ -13,7 +13,7 @@ from bft.errors import DataDirectoryError
 from bft.replica.storage import files
 from bft.replica.storage import wal as log_module
 from bft.replica.storage import wal_segments as segments
-from bft.replica.storage.records import RecordType, WalEntry, retained
+from bft.replica.storage.records import RecordType, WalEntry, still_needed
 from bft.replica.storage.wal import FileWal
 from bft.replica.storage.wal_format import PAGE, Identity
 from tests.helpers.seeds import some_of
@@ -52,8 +52,7 @@ async def work(wal: FileWal, disk: Disk, chance: random.Random, first: int, roun
 
 
 def needed(entries: Sequence[WalEntry], truncated: int) -> list[WalEntry]:
-    kept = [entries[index] for index in retained([(entry.type, entry.seq) for entry in entries], truncated)]
-    return [entry for entry in kept if entry.type != RecordType.LEFT_VIEW]
+    return [entry for entry in still_needed(entries, truncated) if entry.type != RecordType.LEFT_VIEW]
 
 
 def last_view(entries: Sequence[WalEntry]) -> int:
@@ -95,7 +94,7 @@ async def test_acknowledged_entries_survive_any_crash_including_a_crash_during_r
     directory.mkdir()
     with pytest.MonkeyPatch.context() as patch:
         disk = Disk(directory, patch)
-        wal, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
+        wal, _ = FileWal.open(directory, OURS, segment_bytes=SEGMENT_BYTES)
         await work(wal, disk, chance, 1, 40)
         await wal.close()
     for crash in range(CRASHES_A_TRACE):
@@ -105,7 +104,7 @@ async def test_acknowledged_entries_survive_any_crash_including_a_crash_during_r
         disk.crash(after, image, chance)
         with pytest.MonkeyPatch.context() as patch:
             again = Disk(image, patch)
-            wal, stored = FileWal.open(image, OURS, retained, segment_bytes=SEGMENT_BYTES)
+            wal, stored = FileWal.open(image, OURS, segment_bytes=SEGMENT_BYTES)
             found = list(segments.load(stored))
             again.note("opened")
             check(found, disk.operations[:after], ())
@@ -120,7 +119,7 @@ async def test_acknowledged_entries_survive_any_crash_including_a_crash_during_r
             again.crash(later, last, chance)
             with pytest.MonkeyPatch.context() as patch:
                 Disk(last, patch)
-                wal, stored = FileWal.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
+                wal, stored = FileWal.open(last, OURS, segment_bytes=SEGMENT_BYTES)
                 read = list(segments.load(stored))
                 await wal.close()
             if later > opened:  # the replica acted on every entry that was read once, acknowledged or not
@@ -135,7 +134,7 @@ async def full_log(directory: Path, patch: pytest.MonkeyPatch) -> list[WalEntry]
     """A base, closed segments, an active segment with several groups, a preallocated segment; and the entries."""
     patch.setattr(files, "sync", lambda descriptor: None)
     patch.setattr("bft.replica.storage.wal.SEAL_AFTER_S", 1_000)  # a slow machine would write more seals
-    wal, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
+    wal, _ = FileWal.open(directory, OURS, segment_bytes=SEGMENT_BYTES)
     for seq in range(1, 30):
         await wal.append(
             [WalEntry(RecordType.LEFT_VIEW, seq, b"left"), WalEntry(RecordType.ACCEPTED, seq, b"p%d" % seq)]

@@ -4,7 +4,7 @@ import errno
 from pathlib import Path
 
 from bft.replica.storage import wal_segments as segments
-from bft.replica.storage.records import RecordType, WalEntry, retained
+from bft.replica.storage.records import RecordType, WalEntry
 from bft.replica.storage.wal import CLOSED_MIN, FileWal
 from bft.replica.storage.wal_format import Identity
 
@@ -22,7 +22,7 @@ async def test_truncation_succeeds_without_space_for_a_new_segment(tmp_path: Pat
         return make_segment(directory, identity, number, *rest)
 
     monkeypatch.setattr(segments, "make_segment", make_until_full)
-    wal, _ = FileWal.open(tmp_path, IDENTITY, retained, sync=False, segment_bytes=SEGMENT_BYTES)
+    wal, _ = FileWal.open(tmp_path, IDENTITY, sync=False, segment_bytes=SEGMENT_BYTES)
     for seq in range(1, last + 1):  # one entry per segment
         await wal.append([WalEntry(RecordType.ACCEPTED, seq, bytes(SEGMENT_BYTES // 2))])
     await wal.append([WalEntry(RecordType.STABLE, last, b"certificate")])

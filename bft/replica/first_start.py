@@ -11,10 +11,9 @@ from bft.common.codec import Begin
 from bft.common.config import ClusterConfig, Member, ReplicaConfig
 from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
 from bft.common.proofs.first_start import FirstStartOrder
-from bft.errors import StorageFailure
 from bft.protocol.messages import Seq
 from bft.replica.storage.directory import DirectoryLock
-from bft.replica.storage.files import rename, sync_directory
+from bft.replica.storage.files import rename, stopping_on_error, sync_directory
 from bft.replica.storage.first_start import Marker, Volume
 from bft.replica.storage.wal import FileWal
 from bft_crypto.verifier import verify
@@ -28,13 +27,11 @@ def prepare_volume(config: ReplicaConfig) -> None:
     A replica that already has a WAL must not adopt those proofs, because it has to carry any amnesia from one epoch to
     the next.  Raises BftError.
     """
-    try:
+    with stopping_on_error(config.data):
         Volume(config.data).label_if_empty(Marker(config.first_start))
         is_empty = not (FileWal.exists(config.data) or (config.data / KNOWN_EPOCHS).exists())
         if is_empty and store_beside(config.cluster_file).exists():
             load_epochs(config.cluster_file).save(config.data / KNOWN_EPOCHS)
-    except OSError as error:
-        raise StorageFailure.of_file(config.data, error) from error
 
 
 def begin_volume(config: ReplicaConfig) -> None:
@@ -44,9 +41,8 @@ def begin_volume(config: ReplicaConfig) -> None:
     """
     lock = DirectoryLock.acquire(config.data)
     try:
-        Volume(config.data).begin()
-    except OSError as error:
-        raise StorageFailure.of_file(config.data, error) from error
+        with stopping_on_error(config.data):
+            Volume(config.data).begin()
     finally:
         lock.release()
 
@@ -98,18 +94,14 @@ class FirstStart:
         self._incomplete = config.genesis.with_name(f"{config.genesis.name}.part")
         self._received_bytes = 0
         self._received_hash = hashlib.sha256()
-        try:
+        with stopping_on_error(config.data):
             self.blank_id = self._volume.blank_id  # empty unless the volume is blank
-        except OSError as error:
-            raise StorageFailure.of_file(config.data, error) from error
 
     def mark_used(self) -> None:
         """Mark the volume as no longer blank.  Call this before the replica signs anything."""
         self.blank_id = ""
-        try:
+        with stopping_on_error(self._config.data):
             self._volume.mark_used()
-        except OSError as error:
-            raise StorageFailure.of_file(self._config.data, error) from error
 
     def on_begin(self, message: Begin, member: Member, *, may_have_voted: bool) -> dict[str, Any]:
         """Handle one piece of an order and return the answer.

@@ -21,10 +21,10 @@ from bft.common.codec import Limits
 from bft.common.config import Durability
 from bft.common.config.replica import FIRST_START
 from bft.consensus.effects import Record
-from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
+from bft.errors import DataDirectoryError, EnvironmentFailure
 from bft.execution.journal.kept import HEADROOM_FILES
 from bft.replica.storage.disk_space import DiskSpace
-from bft.replica.storage.files import remove, touch
+from bft.replica.storage.files import remove, stopping_on_error, touch
 from bft.replica.storage.first_start import LOST, Marker, Volume
 from bft.replica.storage.journal import JournalWriter, give_way
 from bft.replica.storage.records import (
@@ -191,10 +191,8 @@ class DataDirectory:
         """
         lock = lock or DirectoryLock.acquire(path)
         try:
-            return cls._open(lock, path, Marker(marker), identity, durability, limits)
-        except OSError as error:
-            lock.release()
-            raise StorageFailure.of_file(path, error) from error
+            with stopping_on_error(path):
+                return cls._open(lock, path, Marker(marker), identity, durability, limits)
         except BaseException:
             lock.release()
             raise

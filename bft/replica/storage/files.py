@@ -6,7 +6,21 @@ Tests replace these functions with a simulated disk that loses everything that w
 import errno
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+
+import bft_crypto.files
+from bft.errors import StorageFailure
+
+
+@contextmanager
+def stopping_on_error(path: Path) -> Iterator[None]:
+    """Convert an OSError into the StorageFailure that stops the replica.  It names `path` if the error has no file."""
+    try:
+        yield
+    except OSError as error:
+        raise StorageFailure.of_file(path, error) from error
 
 
 def create(path: Path) -> int:
@@ -56,24 +70,25 @@ def unlink(path: Path) -> None:
     path.unlink()
 
 
-def sync_directory(directory: Path) -> None:
-    """Make all names in `directory` durable: files that were created, renamed or removed."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def sync_file(path: Path) -> None:
+    """Make the content and metadata of a file or directory durable, whoever has written them."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
 
 
+def sync_directory(directory: Path) -> None:
+    """Make all names in `directory` durable: files that were created, renamed or removed."""
+    bft_crypto.files.sync_directory(directory)
+
+
 def sync_tree(directory: Path) -> None:
     """Make the whole tree below `directory` durable, except for the directory's own name."""
     for parent, _, names in os.walk(directory):
         for name in names:
-            descriptor = os.open(Path(parent, name), os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+            sync_file(Path(parent, name))
         sync_directory(Path(parent))
 
 

@@ -261,11 +261,7 @@ class JournalWriter(JournalDirectory):
             return
         for path in [*paths, self.path]:
             try:
-                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-                try:
-                    os.fsync(descriptor)
-                finally:
-                    os.close(descriptor)
+                files.sync_file(path)
             except FileNotFoundError:  # removed in the meantime
                 pass
             except OSError as error:

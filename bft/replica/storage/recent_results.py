@@ -152,8 +152,8 @@ class RecentResults:
         """Close the open file and make the traces durable.  Writing another trace reopens its file."""
         self._close_file()
         for first in self._ends:
-            with suppress(OSError), self._path(first).open("rb") as file:
-                os.fsync(file.fileno())
+            with suppress(OSError):
+                files.sync_file(self._path(first))
 
     # --- the files
 
@@ -164,10 +164,8 @@ class RecentResults:
         return (self._data or Path()) / f"{_NAME}{first}"
 
     def _load(self, first: Seq) -> None:
-        try:
+        with files.stopping_on_error(self._path(first)):
             content = self._path(first).read_bytes()
-        except OSError as error:
-            raise StorageFailure.of_file(self._path(first), error) from error
         self._ends[first] = 0
         for offset, payload in _frames(content):
             trace = _read_frame(payload)[1]

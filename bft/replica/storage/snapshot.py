@@ -18,7 +18,7 @@ from typing import Final
 from bft.common.codec import Limits
 from bft.consensus.effects import Stable
 from bft.consensus.scheduling.disk_guard import RESERVE_BYTES, DiskUse, lacking_for_copy
-from bft.errors import DataDirectoryError, ForeignDataError, StorageFailure
+from bft.errors import DataDirectoryError, ForeignDataError
 from bft.execution.state.blocks import StateDamage
 from bft.execution.state.nodes import GENERATION_BYTES, NAME_BYTES
 from bft.protocol.messages import CheckpointCertificate, Seq
@@ -27,7 +27,7 @@ from bft.replica.storage.block_file import BlockFile
 from bft.replica.storage.block_format import HEAD, INDEX_FILE, replace_files
 from bft.replica.storage.defragmentation import NotDefragmented, defragment
 from bft.replica.storage.disk_space import DiskSpace
-from bft.replica.storage.files import remove, touch
+from bft.replica.storage.files import remove, stopping_on_error, touch
 from bft.replica.storage.records import RecordType, WalEntry, decode_record, encode_record
 from bft.replica.storage.salvage import Reading, read_all
 from bft.replica.storage.wal_format import Identity, other_format
@@ -132,25 +132,21 @@ class SnapshotStore:
 
     def on_durable(self) -> None:
         """Clear the salvage marker and restore the reserve once a saved state is durable.  Raises StorageFailure."""
-        try:
+        with stopping_on_error(self.path):
             if (self.path / _SALVAGED).exists():
                 remove(self.path / _SALVAGED)
             self._disk_space.keep_reserve()
-        except OSError as error:
-            raise StorageFailure.of_file(self.path, error) from error
 
     def disk_use(self, *, unstored_bytes: int = 0) -> DiskUse:
         """Return the current disk usage.  Raises StorageFailure or StateDamage.
 
         `unstored_bytes` is the amount of data that has not been written as blocks yet.
         """
-        try:
+        with stopping_on_error(self.path):
             self.blocks.is_committing()  # so that a finished commit does not count twice
             size, used, slivers = self.blocks.sizes
             free = self._disk_space.available_bytes - RESERVE_BYTES
             free_files = self._disk_space.free_files
-        except OSError as error:
-            raise StorageFailure.of_file(self.path, error) from error
         return DiskUse(free, size - used, used, self.blocks.unsaved_bytes + unstored_bytes, slivers, free_files)
 
     async def defragment(self) -> None:

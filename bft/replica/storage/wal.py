@@ -149,11 +149,9 @@ class FileWal:
 
         Raises DataDirectoryError if a file is damaged or foreign, and StorageFailure if the disk fails.
         """
-        try:
+        with files.stopping_on_error(directory):
             found = segments.find(directory, identity, segment_bytes, sync=sync)
             pool = SegmentPool(directory, identity, segment_bytes)
-        except OSError as error:
-            raise StorageFailure.of_file(directory, error) from error
         return cls(found, pool, identity, sync=sync), found.entries
 
     @property

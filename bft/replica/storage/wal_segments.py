@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from bft.errors import DataDirectoryError, StorageFailure
+from bft.errors import DataDirectoryError
 from bft.replica.storage import files
 from bft.replica.storage.disk_space import DiskSpace, is_disk_full
 from bft.replica.storage.records import WalEntry
@@ -143,10 +143,8 @@ def read_entries(path: Path, positions: Iterable[WalPosition]) -> Iterator[WalEn
 def load(stored: Iterable[StoredEntry]) -> Iterator[WalEntry]:
     """Read the entries one at a time.  This must finish before the next truncation.  Raises StorageFailure."""
     for path, of_file in groupby(stored, key=attrgetter("path")):
-        try:
+        with files.stopping_on_error(path):
             yield from read_entries(path, (entry.position for entry in of_file))
-        except OSError as error:
-            raise StorageFailure.of_file(path, error) from error
 
 
 def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Iterable[WalEntry]) -> Base:

@@ -3,14 +3,13 @@
 import asyncio
 import resource
 import socket
-import ssl
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple, NoReturn, Protocol
+from typing import Final, NamedTuple, NoReturn
 
 from bft.common.codec import Limits
 from bft.common.config import ClusterConfig, ReplicaConfig
@@ -24,10 +23,9 @@ from bft.common.net.strangers import OtherWork, Strangers, network_of
 from bft.common.net.tcp import cannot_listen, keep_little_unsent, listen
 from bft.protocol.rejections import Rejection
 from bft.replica.dialer import Dialer
+from bft.replica.identity import OwnIdentity
 from bft.replica.rounds import connections
 from bft.replica.warning_log import WarningLog
-from bft_crypto.certificates import Subject
-from bft_crypto.keys import PrivateKey
 from bft_crypto.names import tenant_of
 
 # Reasons for closing a connection that are not the other end's fault.
@@ -52,27 +50,13 @@ def file_shares() -> FileShares:
     return FileShares(clients=3 * spare // 5, strangers=spare // 5)
 
 
-class Credentials(Protocol):
-    """A replica's certificate and key."""
-
-    @property
-    def subject(self) -> Subject: ...
-
-    @property
-    def key(self) -> PrivateKey: ...
-
-    def server_context(self) -> ssl.SSLContext: ...
-
-    def client_contexts(self) -> Sequence[ssl.SSLContext]: ...
-
-
 class Network:
     """Accepts and dials a replica's connections, passes the open ones to `handler`, and logs and counts failures."""
 
     def __init__(
         self,
         config: ReplicaConfig,
-        credentials: Credentials,
+        identity: OwnIdentity,
         handler: ConnectionHandler,
         *,
         peer_refusal: Callable[[Remote], str],
@@ -92,7 +76,7 @@ class Network:
         cluster = config.cluster
         limits = Limits.of(config.cluster.parameters)
         self._addresses = {"peer": config.listen_peer, "client": config.listen_client}
-        self._credentials = credentials
+        self._identity = identity
         self._handler = handler
         self._warning_log = WarningLog()
         self._schedule = Schedule(lambda: self.strangers.serve())  # noqa: PLW0108 (each needs the other)
@@ -101,7 +85,7 @@ class Network:
         common = partial(
             ConnectionSettings,
             cluster,
-            credentials.subject,
+            identity.subject,
             limits,
             proofs_since=proofs_since,
             strangers=self.strangers,
@@ -113,22 +97,21 @@ class Network:
         if clients_of is not None:
             self.settings["client"] = replace(self.settings["client"], cluster=clients_of)
         self.listeners: Final[dict[str, Listener]] = {}  # by port; filled by `bind`
-        self.closed_for_cause: Final = Counter(
-            peer=0, client=0
-        )  # for input that no correct party of this version sends
+        # The connections that were closed for input that no correct party of this version sends.
+        self.closed_for_cause: Final = Counter(peer=0, client=0)
         dialling = replace(self.settings["peer"], follow=follow)
         self.dialers: Final = {
             peer.id: Dialer(
                 peer.id,
                 peer.peer,
-                credentials.client_contexts,
+                identity.client_contexts,
                 dialling,
                 handler,
                 self._warning_log,
                 on_refused=on_dial_refused,
             )
             for peer in cluster.located
-            if peer.public_key != credentials.key.public.raw
+            if peer.public_key != identity.key.public.raw
         }
 
     def bind(self, inherited: dict[str, socket.socket] | None = None) -> None:
@@ -148,9 +131,7 @@ class Network:
         return {port: listener.socket.dup() for port, listener in self.listeners.items()}
 
     async def serve(self) -> NoReturn:
-        """Accept connections and dial the peers until cancelled."""
-        if not self.listeners:
-            self.bind()
+        """Accept connections and dial the peers until cancelled.  Call `bind` first."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 for listener in self.listeners.values():
@@ -171,7 +152,7 @@ class Network:
     def _accept(self, port: str, sock: socket.socket, host: str) -> None:
         if port == "client":
             keep_little_unsent(sock)
-        connection = TlsConnection(sock, host, self._credentials.server_context(), self.settings[port], self._handler)
+        connection = TlsConnection(sock, host, self._identity.server_context(), self.settings[port], self._handler)
         connection.begun.add_done_callback(lambda _: self._on_begun(port, host, connection))
 
     def _on_begun(self, port: str, host: str, connection: TlsConnection) -> None:

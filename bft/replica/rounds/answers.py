@@ -90,9 +90,6 @@ class Answers:
 
     def on_question(self, connection: AccountedConnection, question: Question, now: Instant) -> None:
         self.queries += 1
-        self._answer(connection, question, now)
-
-    def _answer(self, connection: AccountedConnection, question: Question, now: Instant) -> None:
         match question:
             case Query() if self._core.readable:  # otherwise the client asks other replicas
                 self._on_query(connection, question, now.wall_ns)
@@ -196,10 +193,6 @@ class Answers:
         if self._core.readable:
             self._answer_query(connection, query, wall_ns)
         return True
-
-    def answer_watch(self, connection: AccountedConnection) -> bool:
-        """Serve the connection's next due watch.  Returns False if none is due, or if its watches have to wait."""
-        return self.watches.answer_due(connection)
 
     # --- reading the state
 

@@ -36,7 +36,7 @@ class _HashRange(NamedTuple):
 class HashFetch:
     """The background task that verifies and completes the file of hashes.
 
-    `peers` returns the connected peers that support FETCH_HASHES.  All times are monotonic.
+    `peers` returns the connected peers.  All times are monotonic.
     """
 
     def __init__(

@@ -329,7 +329,7 @@ class Rounds:
         self._disconnect_revoked()
         if connection.is_open and self.answers.answer_query(connection):
             return ASKED
-        return WATCHED if connection.is_open and self.answers.answer_watch(connection) else None
+        return WATCHED if connection.is_open and self.answers.watches.answer_due(connection) else None
 
     # --- effects
 

@@ -162,7 +162,8 @@ class CertificateAuthority:
         serial = x509.random_serial_number()
         name = _name(subject.name, unit=subject.role)
         after_s = self._latest_cutoff_s(Holder(subject.name, public.raw, subject.role is Role.ADMIN))
-        pem = _issue(self._issuer, name, serial, _library_public(public), names, usages, days=days, after_s=after_s)
+        key = Ed25519PublicKey.from_public_bytes(public.raw)
+        pem = _issue(self._issuer, name, serial, key, names, usages, days=days, after_s=after_s)
         self.keep(pem, serial)
         return pem
 
@@ -250,17 +251,16 @@ class CertificateAuthority:
         return verified
 
     def _sign_revocations(self, number: int, entries: Iterable[x509.RevokedCertificate], now: datetime) -> bytes:
+        key = library_key(self._key)
         builder = (
             x509.CertificateRevocationListBuilder(revoked_certificates=list(entries))
             .issuer_name(self.certificate.subject)
             .last_update(now)
             .next_update(_NEVER)  # mandatory; replicas ignore the dates
             .add_extension(x509.CRLNumber(number), critical=False)
-            .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_public_key(_library_public(self._key.public)), critical=False
-            )
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
         )
-        return builder.sign(library_key(self._key), None).public_bytes(Encoding.DER)
+        return builder.sign(key, None).public_bytes(Encoding.DER)
 
 
 def read_public(directory: Path) -> Authority:
@@ -404,7 +404,3 @@ def _key_usage(
         encipher_only=False,
         decipher_only=False,
     )
-
-
-def _library_public(public: PublicKey) -> Ed25519PublicKey:
-    return Ed25519PublicKey.from_public_bytes(public.raw)

@@ -31,8 +31,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from bft_crypto.asn1 import element, integer, sequence
-from bft_crypto.files import UnsafeFile, read_secret, replace, write_new
-from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey, SigningKey
+from bft_crypto.files import replace, write_new
+from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey, SigningKey, read_key_file
 from bft_crypto.passphrases import NEW_PASSPHRASE, PASSPHRASE, choose_passphrase, with_passphrase
 from bft_crypto.pkcs11_keys import SCHEME, TokenKey, Uri, no_keys_left_on_failure
 
@@ -144,10 +144,7 @@ class _EncryptedKey:
 
 
 def _read(path: Path) -> PrivateKey | _EncryptedKey | TokenKey:
-    try:
-        text = read_secret(path)
-    except UnsafeFile as error:
-        raise InvalidKey(f"private key {error}") from error
+    text = read_key_file(path)
     public, end, rest = text.partition(_END_PUBLIC)
     rest = rest.strip()
     try:

@@ -63,11 +63,10 @@ class PublicKey:
         if len(text) != 2 * PUBLIC_KEY_SIZE:
             raise InvalidKey(f"a public key must be {2 * PUBLIC_KEY_SIZE} hexadecimal digits, got {len(text)}")
         try:
-            return cls(bytes.fromhex(text))
-        except InvalidKey:
-            raise
+            raw = bytes.fromhex(text)
         except ValueError as error:
             raise InvalidKey("a public key must contain only hexadecimal digits") from error
+        return cls(raw)
 
     @classmethod
     def from_pem(cls, pem: bytes) -> Self:
@@ -113,6 +112,14 @@ class SigningKey(Protocol):
         """Sign exactly `data` with the key for `public`, prompting on the terminal if needed. Raises InvalidKey."""
 
 
+def read_key_file(path: Path) -> bytes:
+    """Read the file of a private key. Raises InvalidKey if others have access to it, or OSError."""
+    try:
+        return read_secret(path)
+    except UnsafeFile as error:
+        raise InvalidKey(f"private key {error}") from error
+
+
 class PrivateKey:
     """An Ed25519 private key. The secret is never shown by repr(), pickled or compared."""
 
@@ -147,10 +154,7 @@ class PrivateKey:
     @classmethod
     def load(cls, path: Path) -> Self:
         """Load a key written by `save`. Raises InvalidKey if it is malformed or readable by others, or OSError."""
-        try:
-            pem = read_secret(path)
-        except UnsafeFile as error:
-            raise InvalidKey(f"private key {error}") from error
+        pem = read_key_file(path)
         try:
             return cls.from_pem(pem)
         except InvalidKey as error:

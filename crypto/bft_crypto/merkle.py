@@ -96,9 +96,8 @@ class Edge(NamedTuple):
     """The right edge of a tree, which is all that is needed to compute its root and to append leaves."""
 
     size: int = 0
-    hashes: tuple[
-        bytes, ...
-    ] = ()  # the roots of the full subtrees from left to right: one for each set bit of the size
+    # The roots of the full subtrees from left to right: one for each set bit of the size.
+    hashes: tuple[bytes, ...] = ()
 
     @property
     def root(self) -> bytes:

@@ -21,8 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from bft_crypto.certificates import Authority, InvalidCertificate
-from bft_crypto.files import UnsafeFile, read_secret
-from bft_crypto.keys import InvalidKey
+from bft_crypto.keys import read_key_file
 
 _POST_QUANTUM_OPENSSL: Final = (3, 5)  # from this version on, the default key exchange is X25519MLKEM768
 
@@ -111,10 +110,7 @@ def _context(side: ssl._SSLMethod, protocols: Sequence[str]) -> ssl.SSLContext:
 
 
 def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
-    try:
-        read_secret(key)  # only for the checks: ssl reads the file again
-    except UnsafeFile as error:
-        raise InvalidKey(f"private key {error}") from error
+    read_key_file(key)  # only for the checks: ssl reads the file again
     certificate.stat()  # so that a missing file is reported with its name
     try:
         # Without a password, OpenSSL would block to prompt for one on the terminal.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.calls import Target, admin_options
-from bft.cli.options import PATH
+from bft.cli.options import PATH, json_option
 from bft.cli.output import examples, print_json, print_table, warn_of_retired
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 @click.option(
     "--check", metavar="DIR", type=PATH, help="Verify the lines saved in DIR, without contacting the cluster."
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as_json: bool, target: Target) -> None:
     """List every change to the policy and the members, with its time, author and approvals.
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 import msgspec
 
-from bft.cli.options import PATH, Real, cluster_option, require_linux
+from bft.cli.options import PATH, Real, cluster_option, combined, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_crypto.extras import installation_advice
@@ -45,7 +45,8 @@ class _Bundle(click.IntRange):
         return None if value == "auto" else super().convert(value, param, ctx)
 
 
-_OPTIONS: Final = (
+#: The options that describe a run.  `options_of` converts their values.
+_load_options = combined(
     click.option(
         "--system",
         metavar="NAME",
@@ -164,13 +165,6 @@ _OPTIONS: Final = (
     ),
     click.option("--disk", metavar="ms=N", help="Add N ms to each disk sync of a replica or etcd member."),
 )
-
-
-def _load_options(command: F) -> F:
-    """Add the options that describe a run.  `options_of` converts their values."""
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
 
 
 def options_of(

@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 
 from bft.cli.calls import as_administrator
-from bft.cli.options import PATH, AfterDirectory, Real, cluster_directory
-from bft.cli.output import Group, examples
+from bft.cli.options import PATH, AfterDirectory, Real, cluster_directory, json_option
+from bft.cli.output import Group, examples, print_json, print_table, short
 
 _SERIALS_SHOWN_MAX = 10  # for one name
 
@@ -22,7 +22,7 @@ def ca() -> None:
 
 @ca.command(epilog=examples("bft ca show mycluster", "bft ca show mycluster --json"))
 @cluster_directory
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @click.option("--metrics", is_flag=True, help="Print the expiry time of each holder's certificate, for Prometheus.")
 def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
     """List the members' CAs, the certificates in DIR, and any other certificates that your CA has issued.
@@ -30,7 +30,6 @@ def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
     Certificates that have been revoked or expire within 30 days are marked. With --json, the output also includes
     files, serial numbers and fingerprints.
     """
-    from bft.cli.output import print_json, print_table, short
     from bft.ops.founding.certificates import listed
     from bft.ops.status.observation import open_present
 
@@ -155,7 +154,7 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
 )
 @as_administrator
 @click.option("--timeout", type=Real(0.01), default=30.0, show_default=True, help="Seconds to wait for the cluster.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def revoke(
     directory: Path,
     *,
@@ -172,7 +171,6 @@ def revoke(
     the latest list again. A replica's key is pinned and cannot be revoked. Instead, replace the replica with
     `bft cluster reconfigure --replace`.
     """
-    from bft.cli.output import print_json
     from bft.ops.founding.revocation import revoke_certificates
     from bft_crypto.revocation import ENTRIES_MAX
 

@@ -11,7 +11,7 @@ import click
 
 from bft.cli.hints import current_hints
 from bft.cli.invocation import current_invocation
-from bft.cli.options import PATH, Real, check_output_path, cluster_option
+from bft.cli.options import PATH, F, Real, check_output_path, cluster_option, combined, json_option
 from bft.cli.output import warn
 from bft.common.escaping import field, plain
 from bft.errors import BftError
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from bft.ops.governance.approvals import Administrator
 
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 Callback: TypeAlias = Callable[..., Any]  # the function of a command
 _REASON_BYTES_MAX: Final = 500  # duplicated from `bft.execution.governance.pending_commands`, which is slow to import
 _DAY_NS: Final = 86_400 * 10**9
@@ -56,19 +55,9 @@ def _identity_option(default: str | None) -> Callable[[F], F]:
     )
 
 
-def as_client(command: F) -> F:
-    """Add `--as` to a command that any client may run."""
-    return _identity_option("default")(command)
-
-
-def as_administrator(command: F) -> F:
-    """Add `--as` to a command for administrators."""
-    return _identity_option("admin")(command)
-
-
-def as_observer(command: F) -> F:
-    """Add `--as` to a command that reads the replicas' status.  The default is any local administrator identity."""
-    return _identity_option(None)(command)
+as_client = _identity_option("default")
+as_administrator = _identity_option("admin")
+as_observer = _identity_option(None)  # any local administrator may read the replicas' status
 
 
 def timeout_option(default_s: float = _TIMEOUT_S) -> Callable[[F], F]:
@@ -106,7 +95,7 @@ def _note_cluster(_ctx: click.Context, _parameter: click.Parameter, path: Path) 
 
 def target_options(*, default_identity: str, timeout_s: float = _TIMEOUT_S) -> Callable[[Callback], Callback]:
     """Return a decorator that adds --cluster, --as and --timeout, and passes them to the command as one `target`."""
-    options = (
+    options = combined(
         cluster_option("The cluster's directory, or its cluster.toml.", required=True, callback=_note_cluster),
         _identity_option(default_identity),
         timeout_option(timeout_s),
@@ -117,48 +106,9 @@ def target_options(*, default_identity: str, timeout_s: float = _TIMEOUT_S) -> C
         def with_target(*, cluster: Path, identity: str, timeout: float, **others: Any) -> Any:
             return command(target=Target(cluster, identity, timeout), **others)
 
-        decorated: Callback = with_target
-        for option in reversed(options):
-            decorated = option(decorated)
-        return decorated
+        return options(with_target)
 
     return add
-
-
-def client_options(command: Callback) -> Callback:
-    """Add the `target_options` to a command that any client may run."""
-    return target_options(default_identity="default")(command)
-
-
-def admin_options(command: Callback) -> Callback:
-    """Add the `target_options` to a command for administrators."""
-    return target_options(default_identity="admin")(command)
-
-
-def operation_options(command: Callback) -> Callback:
-    """Add the `client_options`, --receipt and --json to a command that executes a single operation on the cluster."""
-    receipt = click.option(
-        "--receipt",
-        metavar="FILE",
-        type=PATH,
-        help="Save a proof of the request and the result, for `bft receipt verify`.",
-    )
-    as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-    return client_options(receipt(as_json(command)))
-
-
-def proposal_options(command: Callback) -> Callback:
-    """Add --reason and --days to the `admin_options`.  The command receives --days in nanoseconds, as `valid_ns`."""
-    days = click.option(
-        "--days",
-        "valid_ns",
-        type=click.IntRange(1, 30),
-        default=7,
-        show_default=True,
-        callback=lambda _context, _parameter, days: days * _DAY_NS,
-        help="Number of days that the other members have to approve the proposal.",
-    )
-    return days(reason_option(admin_options(command)))
 
 
 def _reason(_context: click.Context, _parameter: click.Parameter, text: str) -> str:
@@ -167,8 +117,35 @@ def _reason(_context: click.Context, _parameter: click.Parameter, text: str) -> 
     return text
 
 
+client_options = target_options(default_identity="default")
+admin_options = target_options(default_identity="admin")
+#: For a command that executes a single operation on the cluster.
+operation_options = combined(
+    client_options,
+    click.option(
+        "--receipt",
+        metavar="FILE",
+        type=PATH,
+        help="Save a proof of the request and the result, for `bft receipt verify`.",
+    ),
+    json_option,
+)
 reason_option = click.option(
     "--reason", default="", callback=_reason, help="An explanation for the members who are asked to approve."
+)
+#: For a command that proposes a change.  It receives --days in nanoseconds, as `valid_ns`.
+proposal_options = combined(
+    click.option(
+        "--days",
+        "valid_ns",
+        type=click.IntRange(1, 30),
+        default=7,
+        show_default=True,
+        callback=lambda _context, _parameter, days: days * _DAY_NS,
+        help="Number of days that the other members have to approve the proposal.",
+    ),
+    reason_option,
+    admin_options,
 )
 
 

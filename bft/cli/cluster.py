@@ -20,6 +20,7 @@ from bft.cli.options import (
     Real,
     anyway_option,
     cluster_directory,
+    json_option,
     key_options,
     key_protection,
     new_directory,
@@ -355,7 +356,7 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 @cluster.command(epilog=examples("bft cluster status mycluster", "bft cluster status mycluster --json"))
 @cluster_directory
 @as_observer
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def status(directory: Path, identity: str | None, as_json: bool) -> int:
     """Show the state of each replica, whether the cluster is making progress, and how many more faults it tolerates.
 

@@ -7,7 +7,7 @@ import click
 
 from bft.cli.calls import as_observer
 from bft.cli.hints import current_hints
-from bft.cli.options import cluster_directory
+from bft.cli.options import cluster_directory, json_option
 from bft.cli.output import examples, print_json
 from bft.errors import ExitCode
 
@@ -15,7 +15,7 @@ from bft.errors import ExitCode
 @click.command(epilog=examples("bft doctor mycluster", "bft doctor mycluster --json"))
 @cluster_directory
 @as_observer
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
     """Diagnose the cluster in DIR and suggest a remedy for each problem.
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.calls import as_observer
-from bft.cli.options import PATH, cluster_directory, offline
+from bft.cli.options import PATH, cluster_directory, json_option, offline
 from bft.cli.output import Group, examples, print_json, print_table, short, warn_of_retired
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def evidence() -> None:
 @cluster_directory
 @as_observer
 @click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file in this directory.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def list_evidence(directory: Path, identity: str | None, save: Path | None, as_json: bool) -> None:
     """List the proofs of misbehaviour that are held by the replicas of the cluster in DIR.
 
@@ -50,7 +50,7 @@ def list_evidence(directory: Path, identity: str | None, save: Path | None, as_j
 )
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True, type=PATH)
 @click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file in this directory.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def audit(directories: tuple[Path, ...], save: Path | None, as_json: bool) -> None:
     """Compare the write-ahead logs of several replicas to prove which replicas signed conflicting statements.
 

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import F
-from bft.cli.options import PATH
+from bft.cli.options import PATH, F, combined
 from bft.common.config import Address
 from bft.errors import EnvironmentFailure
 from bft_crypto.extras import installation_advice
@@ -49,7 +48,7 @@ class _HostAndPort(click.ParamType[Address]):
 
 def listener_options(default: str) -> Callable[[F], F]:
     """Return a decorator that adds --listen (with `default`), --listen-admin, --certificate, --key and --admit."""
-    options = (
+    return combined(
         click.option(
             "--listen",
             type=_Listen(),
@@ -78,13 +77,6 @@ def listener_options(default: str) -> Callable[[F], F]:
             help="The certificate of a client that may connect with TLS. Repeat for each client.",
         ),
     )
-
-    def add(command: F) -> F:
-        for option in reversed(options):
-            command = option(command)
-        return command
-
-    return add
 
 
 def credentials_for(

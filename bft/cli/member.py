@@ -11,6 +11,7 @@ from bft.cli.options import (
     IntoDirectory,
     anyway_option,
     cluster_directory,
+    json_option,
     key_options,
     key_protection,
     new_directory,
@@ -118,7 +119,7 @@ def join(directory: Path, source: Path) -> None:
 
 @member.command("list", epilog=examples("bft member list north"))
 @cluster_directory
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def list_members(directory: Path, *, as_json: bool) -> None:
     """Show the current members, their keys and replicas, the threshold and the cluster's fingerprint."""
     from bft.ops.status.observation import open_present

@@ -28,6 +28,18 @@ _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
 _WHOLE: Final = re.compile(r"-?[0-9]{1,18}")
 F = TypeVar("F", bound=Callable[..., Any])
 file_argument = click.argument("file", type=PATH)
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+def combined(*options: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Return one decorator that adds all these parameters, in this order."""
+
+    def add(command: F) -> F:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return add
 
 
 def cluster_option(
@@ -45,6 +57,7 @@ def cluster_option(
 
 
 keys_option = cluster_option("The cluster's cluster.toml, or a directory that contains it.", required=True)
+offline = combined(file_argument, keys_option, json_option)  # for a command that verifies a file offline
 
 
 def check_output_path(file: Path) -> None:
@@ -227,7 +240,8 @@ class OperandCommand(click.Command):
 anyway_option = click.option(
     "--anyway", is_flag=True, help="Continue even if a single member could then harm the others."
 )
-_PLACE_OPTIONS: Final = (
+#: Where new replicas run.  The parameter names match the fields of `MemberPlan`.
+place_options = combined(
     click.option(
         "--host",
         "hosts",
@@ -255,13 +269,6 @@ _PLACE_OPTIONS: Final = (
 )
 
 
-def place_options(command: F) -> F:
-    """Add the options that specify where new replicas run.  The parameter names match the fields of `MemberPlan`."""
-    for option in reversed(_PLACE_OPTIONS):
-        command = option(command)
-    return command
-
-
 def assignments(
     _ctx: click.Context, _parameter: click.Parameter, words: tuple[str, ...]
 ) -> dict[str, int | str | bool]:
@@ -283,39 +290,31 @@ def assignments(
 
 
 _assignments_option = partial(click.option, metavar="KEY=VALUE", multiple=True, callback=assignments)
-
-
-def settings_options(command: F) -> F:
-    """Add the options for a new cluster's initial settings.  The parameter names match the fields of `Terms`."""
-    protocol = _assignments_option(
+service_option = _assignments_option(
+    "--service-option",
+    "service_options",
+    help="An option for the service, such as history_seconds=60. May be repeated.",
+)
+#: A new cluster's initial settings.  The parameter names match the fields of `Terms`.
+settings_options = combined(
+    _assignments_option(
         "--protocol", help="An initial protocol setting, such as request_timeout_ms=4000. May be repeated."
-    )
-    return protocol(service_option(command))
-
-
-def service_option(command: F) -> F:
-    """Add --service-option, which the command receives as `service_options`."""
-    option = _assignments_option(
-        "--service-option",
-        "service_options",
-        help="An option for the service, such as history_seconds=60. May be repeated.",
-    )
-    return option(command)
-
-
-def key_options(command: F) -> F:
-    """Add the options that protect the new private keys of the CA and the administrator."""
-    token = click.option(
-        "--token",
-        metavar="URI",
-        help="Generate the CA's and the administrator's keys in a PKCS#11 token. BFT_PIN can supply the PIN.",
-    )
-    passphrase = click.option(
+    ),
+    service_option,
+)
+#: The protection of the new private keys of the CA and the administrator.
+key_options = combined(
+    click.option(
         "--passphrase",
         is_flag=True,
         help="Encrypt the CA's and the administrator's keys with a passphrase, which BFT_PASSPHRASE can supply.",
-    )
-    return passphrase(token(command))
+    ),
+    click.option(
+        "--token",
+        metavar="URI",
+        help="Generate the CA's and the administrator's keys in a PKCS#11 token. BFT_PIN can supply the PIN.",
+    ),
+)
 
 
 def parse_behaviours(texts: Sequence[str]) -> dict[int, str]:
@@ -336,10 +335,3 @@ def key_protection(passphrase: bool, token: str | None) -> "Protection":
 
     with unusable_is_misconfigured():
         return Protection(passphrase, token)
-
-
-def offline(command: F) -> F:
-    """Add the parameters of a command that verifies a file offline: FILE, --cluster for the public keys, and --json."""
-    for option in (click.option("--json", "as_json", is_flag=True, help="Print JSON."), keys_option, file_argument):
-        command = option(command)
-    return command

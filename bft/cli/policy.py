@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from bft.cli.calls import Target, admin_options, as_member, proposal_options
-from bft.cli.options import file_argument
+from bft.cli.options import file_argument, json_option
 from bft.cli.output import Group, examples, print_json
 
 
@@ -37,7 +37,7 @@ def policy() -> None:
 
 @policy.command(epilog=examples("bft policy show --cluster mycluster > policy.toml", "bft policy show --as alice"))
 @admin_options
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def show(*, as_json: bool, target: Target) -> None:
     """Print the current policy in the format that `apply` reads. An ordinary client sees only its own rights."""
     import tomli_w

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 import click
 
 from bft.cli.calls import Target, admin_options, as_member
+from bft.cli.options import json_option
 from bft.cli.output import examples, print_json
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 @click.command(epilog=examples("bft proposals --cluster north", "bft proposals --all --json"))
 @admin_options
 @click.option("--all", "with_closed", is_flag=True, help="Also show recently closed proposals.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def proposals(*, with_closed: bool, as_json: bool, target: Target) -> None:
     """Show the members' open proposals, including everything that you would sign by approving them."""
     from bft.execution.governance.pending_commands import CommandKind

@@ -11,8 +11,8 @@ import click
 
 from bft.cli.calls import Target, as_text, target_options
 from bft.cli.journal_reading import archive_keys_option, open_for_reading
-from bft.cli.options import PATH, check_output_path, offline
-from bft.cli.output import Group, examples, warn_of_retired
+from bft.cli.options import PATH, check_output_path, json_option, offline
+from bft.cli.output import Group, examples, print_json, warn_of_retired
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import as_bytes, field, shortened
 from bft.errors import OtherFormat, VerificationFailed
@@ -56,7 +56,7 @@ def receipt() -> None:
 @click.option("--fresh", is_flag=True, help="Advance the cluster to its next checkpoint instead of waiting for it.")
 @click.option("--out", type=PATH, required=True, help="The file to write.")
 @target_options(default_identity="default", timeout_s=90.0)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def get(
     *,
     seq: int | None,
@@ -118,7 +118,7 @@ def get(
     "--tlog-proof", metavar="FILE", type=PATH, help="Also write the proof of the batch's entry, for other tools."
 )
 @archive_keys_option
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def make(
     directory: Path,
     *,
@@ -223,8 +223,6 @@ def page(out: Path) -> None:
 
 
 def _show_call(verified: "Verified", service: str, *, as_json: bool) -> None:
-    from bft.cli.output import print_json
-
     warn_of_retired(verified.retired)
     if as_json:
         print_json({"valid": True} | document(verified))
@@ -259,8 +257,6 @@ def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
 
 
 def _show_event(verified: "VerifiedEvent", *, as_json: bool) -> None:
-    from bft.cli.output import print_json
-
     warn_of_retired(verified.retired)
     offset, topic, data = verified.event
     if as_json:
@@ -294,7 +290,6 @@ def _show_rows(verified: "Verified | VerifiedEvent", rows: dict[str, str]) -> No
 
 
 def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
-    from bft.cli.output import print_json
     from bft.common.config import short_id
     from bft.kv import decode_entry, stored_key
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import click
 
 from bft.cli.hints import current_hints
-from bft.cli.options import PATH, require_linux
+from bft.cli.options import PATH, json_option, require_linux
 from bft.cli.output import Group, examples, print_json
-from bft.errors import ConfigurationError, ExitCode
+from bft.errors import ExitCode
 
 
 @click.group(
@@ -77,20 +77,10 @@ def check_service(service: str, directories: tuple[Path, ...], override: bool) -
     """
     require_linux()
     import bft.replica  # noqa: F401 (the service's libraries must not have broken those of the replica)
-    from bft.common.config import load_replica
-    from bft.common.releases.inspection import inspect_release
-    from bft.ops.needed_releases import check_needed_releases
-    from bft.protocol.contract.loader import ServiceNotFound
+    from bft.ops.needed_releases import check_loadable
 
     os.environ.pop("BFT_CLUSTER", None)  # see `run`
-    replicas = [load_replica(directory) for directory in directories]
-    options = replicas[0].cluster.service_options if replicas else None
-    try:
-        installed = inspect_release(service, options=options).release
-    except ServiceNotFound as error:
-        raise ConfigurationError(str(error)) from error
-    if installed is not None:
-        check_needed_releases(replicas, installed.digest, overriding=override)
+    check_loadable(service, directories, overriding=override)
     click.echo(f"{service} can be imported")
 
 
@@ -102,7 +92,7 @@ def check_service(service: str, directories: tuple[Path, ...], override: bool) -
     help="Set the data aside even if it is intact or belongs to another replica.",
 )
 @click.option("--delete", is_flag=True, help="Delete the data instead of keeping a copy.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
     """Check the data of the stopped replica in DIR, and set it aside if it is damaged.
 

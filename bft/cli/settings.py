@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.calls import Target, admin_options, as_member, proposal_options
-from bft.cli.options import assignments
+from bft.cli.options import assignments, json_option
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.common.escaping import plain
 
@@ -28,7 +28,7 @@ def settings() -> None:
 
 @settings.command(epilog=examples("bft settings show --cluster mycluster"))
 @admin_options
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def show(*, as_json: bool, target: Target) -> None:
     """Print the current settings and the allowed range of each."""
     from bft.ops.founding.settings import settings_in_force

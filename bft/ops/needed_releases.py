@@ -4,13 +4,25 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from bft.common.config import ReplicaConfig
+from bft.common.config import ReplicaConfig, load_replica
 from bft.common.releases.inspection import inspect_release
 from bft.common.releases.kept import KEPT_RELEASES, find_by_digest
 from bft.common.releases.search_path import RELEASE_PATH
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.replica.storage.release_note import ReleaseNote
+
+
+def check_loadable(service: str, directories: Sequence[Path], *, overriding: bool = False) -> None:
+    """Raise ConfigurationError unless the installed service and all releases that these replicas need can be loaded."""
+    replicas = [load_replica(directory) for directory in directories]
+    options = replicas[0].cluster.service_options if replicas else None
+    try:
+        installed = inspect_release(service, options=options).release
+    except ServiceNotFound as error:
+        raise ConfigurationError(str(error)) from error
+    if installed is not None:
+        check_needed_releases(replicas, installed.digest, overriding=overriding)
 
 
 def check_needed_releases(

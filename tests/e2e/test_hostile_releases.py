@@ -11,10 +11,10 @@ from bft.errors import ExitCode
 from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
-from bft.ops.releases import command_for
 from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call
+from tests.helpers.releases import command_for
 
 pytestmark = pytest.mark.e2e
 

@@ -12,11 +12,10 @@ from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import ignore
-from bft.ops.releases import command_for
 from bft.protocol.contract.events import ACCEPTS_USERS
 from bft.replica.rounds.receipts import Receipts
 from tests.golden.executions.subscribers import Post
-from tests.helpers.releases import release_of
+from tests.helpers.releases import command_for, release_of
 from tests.integration.portals import MAPPING, gateway, portal
 
 REMEDY = "naming a user requires version 4 of execution, so run `bft cluster upgrade`"

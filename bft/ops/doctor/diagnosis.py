@@ -17,13 +17,12 @@ from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.doctor.clones import find_clones
 from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.index_space import lacking_index_space
-from bft.ops.doctor.stalls import is_stalled, stuck
 from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.journal.reach import journal_notes, lagging_archives
 from bft.ops.moved_replicas import address_notes
 from bft.ops.status.advice import advice_for
 from bft.ops.status.divergence import explain_divergence, own_traces
-from bft.ops.status.finding import Finding, Kind
+from bft.ops.status.finding import Finding, Kind, quoted
 from bft.ops.status.health import Verdict, judge_with_markers
 from bft.ops.status.observation import Observation, administrator_of, answers, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_notes
@@ -36,6 +35,7 @@ from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
 
+_MANY_REJECTIONS: Final = 100  # per second; every view change causes a few
 _CLIENTS_MAX: Final = 2048  # the connections that a replica with enough open files accepts
 
 
@@ -82,6 +82,30 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     notes += address_notes(cluster.directory, cluster.config)
     notes += migration_notes(service_report(observations, quorums))
     return replace(verdict, findings=tuple(dict.fromkeys(findings))), notes
+
+
+def is_stalled(earlier: Sequence[Observation], later: Sequence[Observation], quorums: Quorums) -> bool:
+    """Check whether f+1 replicas had pending requests at both observations while no correct replica made progress."""
+    waiting = {o.id for o in earlier if o.status.pending} & {o.id for o in later if o.status.pending}
+    executed_earlier = quorums.vouched([o.status.last_executed for o in earlier])
+    executed_later = quorums.vouched([o.status.last_executed for o in later])
+    return len(waiting) >= quorums.weak and executed_earlier == executed_later
+
+
+def stuck(earlier: Sequence[Observation], later: Sequence[Observation]) -> Iterator[Finding]:
+    """Report replicas that executed nothing despite pending requests, or rejected many messages."""
+    for before, after in zip(earlier, later, strict=True):
+        if not (before.reachable and after.reachable):
+            continue
+        pending = after.status.pending
+        if pending and before.status.last_executed == after.status.last_executed:
+            text = f"replica {after.id} has {pending} requests waiting and executed none within a second"
+            yield Finding(Kind.LONG_WAITS, after.id, text)
+        for reason, count in sorted(after.status.rejections.items()):
+            new = count - before.status.rejections.get(reason, 0)
+            if new > _MANY_REJECTIONS:
+                text = f"replica {after.id} rejected {new} messages within a second: {quoted(reason)}"
+                yield Finding(Kind.REJECTIONS, after.id, text)
 
 
 def _still_useful(findings: Sequence[Finding], silences: Sequence[Finding]) -> Iterator[Finding]:

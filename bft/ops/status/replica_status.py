@@ -20,7 +20,7 @@ _Status = TypeVar("_Status", bound=ProcessStatus)
 _NATURAL_END: Final = 1 << 64
 _TIME_END: Final = 1 << 33  # seconds since 1970; times below this can always be converted to dates
 _TEXT_MAX: Final = 300
-# Releases before 0.4 report no settings, so the tools reject their status instead of misreading it.
+# A status without one of these is rejected, because the default would be misread.
 _REQUIRED: Final = ("id", "view", "primary", "active", "last_executed", "stable_checkpoint", "settings")
 
 

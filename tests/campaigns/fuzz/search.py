@@ -11,7 +11,6 @@ from bft.common.proofs.changes import MemberChange
 from bft.execution.governance.pending_commands import CommandKind, encode_decision
 from bft.execution.governance.releases import Override, Runs
 from bft.execution.governance.versions import Versions
-from bft.ops.releases import command_for
 from bft.protocol.contract.canonical import WITH_OFFSET
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.rules.limits import CALL_DEPTH_MAX
@@ -26,6 +25,7 @@ from tests.campaigns.fuzz.readers import TableReader, check_round_trip
 from tests.campaigns.fuzz.replicas import Replicas
 from tests.campaigns.fuzz.services import RELEASES, Plan, TablePlan
 from tests.campaigns.fuzz.shapes import VERSIONS, Fixed, Integer, damaged
+from tests.helpers.releases import command_for
 from tests.unit.execution.governance.consortium import card, code
 from tests.unit.execution.governance.statements import signed_statement
 

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from bft.consensus.recovery.amnesia import LOST
-from bft.ops.doctor.stalls import is_stalled, stuck
+from bft.ops.doctor.diagnosis import is_stalled, stuck
 from bft.ops.running.readiness import last_message
 from bft.ops.status.health import Overdue, Verdict, judge
 from bft.ops.status.observation import Observation

@@ -16,11 +16,12 @@ from bft.execution.governance.versions import Versions
 from bft.ops.descriptions.commands import effects_of, identifier
 from bft.ops.governance import approvals
 from bft.ops.progress import ignore
-from bft.ops.releases import command_for, reason_to_refuse
+from bft.ops.releases import reason_to_refuse
 from bft.ops.status.releases import has_other_terms
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
 from bft.protocol.values.declarations import declarations_of
+from tests.helpers.releases import command_for
 from tests.unit.ops.journaled import bft
 from tests.unit.ops.reports import up
 from tests.unit.replica.storage.certified_batches import CONFIG

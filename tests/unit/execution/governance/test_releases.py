@@ -13,7 +13,6 @@ from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.execution.own_release import Inherited, OwnOverride, OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.ops.descriptions.commands import describe_audit_line
-from bft.ops.releases import command_for
 from bft.protocol.contract.results import NotOk, Ok
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND
@@ -22,6 +21,7 @@ from bft.protocol.rules.versions import NEWEST
 from bft.service import Context, Service, operation
 from bft.sim.machine.releases import SimulatedReleases
 from tests.helpers.checkpoints import blocks_at
+from tests.helpers.releases import command_for
 from tests.unit.execution.governance.consortium import FOUR, GovernedCluster, code, founded, key_of
 from tests.unit.execution.governance.statements import placed, say, signed_statement
 from tests.unit.ops.journaled import Journaled, shown

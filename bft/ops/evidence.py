@@ -1,6 +1,5 @@
 """Collects, saves and verifies proofs that a replica signed conflicting statements, from replicas or from WALs."""
 
-from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from shlex import quote
@@ -17,7 +16,7 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.evidence_file import EvidenceFile, ProvenFault
 from bft.ops.machines.launcher import replica_environment
 from bft.ops.progress import Report, ignore
-from bft.ops.status.observation import Observation, check_certificate, observe
+from bft.ops.status.observation import check_certificate, observe
 from bft.protocol.messages import Checkpoint, Evidence, ViewChange
 from bft.protocol.quorum import Quorums
 from bft.replica.storage.records import decode_records, of_epoch
@@ -55,7 +54,9 @@ def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[Verif
         )
     proofs: dict[int, VerifiedEvidence] = {}
     provenance = load_epochs(cluster.directory).provenance(cluster.config.epoch)
-    recorded = _recorded(observations, weak=Quorums.of(len(cluster.config.replicas)).weak)
+    quorums = Quorums.of(len(cluster.config.replicas))
+    # The batch that recorded each conviction, for those on which f+1 replicas agree.
+    recorded = dict(quorums.agreed([o.status.convictions.items() for o in observations]))
     for observation in observations:
         if observation.invalid_evidence:
             report(f"replica {observation.id} presented invalid evidence: {observation.invalid_evidence}")
@@ -112,9 +113,3 @@ def describe(proof: Evidence) -> dict[str, Any]:
         "first": claim(first, proof.first.digest),
         "second": claim(second, proof.second.digest),
     }
-
-
-def _recorded(observations: Sequence[Observation], *, weak: int) -> dict[int, int]:
-    """Return the batch that recorded each conviction, for those on which f+1 replicas agree."""
-    reported = Counter(pair for o in observations for pair in o.status.convictions.items())
-    return {accused: seq for (accused, seq), replicas in reported.items() if replicas >= weak}

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Hashable, Iterable
 from typing import Any, Protocol, TypeVar
 
 from msgspec import Struct
@@ -21,6 +22,7 @@ class _Ordered(Protocol):
 
 
 _Claim = TypeVar("_Claim", bound=_Ordered)
+_Fact = TypeVar("_Fact", bound=Hashable)
 
 
 class Quorums(Struct, frozen=True):
@@ -52,6 +54,14 @@ class Quorums(Struct, frozen=True):
         `claims` must contain at most one value per replica, and at least f + 1 values.
         """
         return sorted(claims, reverse=True)[self.f]
+
+    def agreed(self, reports: Iterable[Iterable[_Fact]]) -> list[_Fact]:
+        """Return the facts that f + 1 replicas state, in the order of their first mention.  A correct one states each.
+
+        `reports` must contain at most one report per replica.  A report that repeats a fact counts once.
+        """
+        votes = Counter([fact for report in reports for fact in dict.fromkeys(report)])
+        return [fact for fact, count in votes.items() if count >= self.weak]
 
     def _distinct(self, signers: Iterable[ReplicaId]) -> int | None:
         """Return the number of signers, or None if one of them occurs twice or is not a replica of the cluster."""

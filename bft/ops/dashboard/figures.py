@@ -6,10 +6,10 @@ is called *confirmed*.  With fewer reports, it may be too low, but never too hig
 """
 
 import time
-from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from bft.common.config.status import OpenProposal, StoreSize
 from bft.ops.descriptions.commands import ID_BYTES
@@ -18,17 +18,9 @@ from bft.protocol.messages import ReplicaId, View
 from bft.protocol.quorum import Quorums
 from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample
 
-_Fact = TypeVar("_Fact", bound=Hashable)
-
 _SHOWN_S: Final = SAMPLES_MAX * INTERVAL_S
 _SETTLING_S: Final = 1  # some replicas may have been queried just before they took a newer sample
 _EVENTS_MAX: Final = 50
-
-
-def _agreed(reports: Iterable[Iterable[_Fact]], quorums: Quorums) -> set[_Fact]:
-    """Return the facts that appear in f+1 reports.  A report that repeats a fact counts once."""
-    votes = Counter(fact for report in reports for fact in set(report))
-    return {fact for fact, count in votes.items() if count >= quorums.weak}
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +45,9 @@ class _Point:
         return cls(
             len(samples),
             figures,
-            _agreed([[(s.epoch, s.view)] for s in samples if s.view is not None], quorums),
-            _agreed([[(s.epoch, peer) for peer in s.disconnected] for s in samples], quorums),
-            _agreed([[(s.epoch, replica) for replica in s.accused] for s in samples], quorums),
+            set(quorums.agreed([[(s.epoch, s.view)] for s in samples if s.view is not None])),
+            set(quorums.agreed([[(s.epoch, peer) for peer in s.disconnected] for s in samples])),
+            set(quorums.agreed([[(s.epoch, replica) for replica in s.accused] for s in samples])),
         )
 
 
@@ -139,9 +131,8 @@ def _proposals(reports: Sequence[list[OpenProposal]], quorums: Quorums) -> list[
     """Return the open proposals that f+1 replicas agree on, sorted by deadline, or None if too few replicas answer."""
     if len(reports) <= quorums.f:
         return None
-    described = _agreed(
-        [[(p.until, p.digest, p.kind, p.proposer, tuple(p.approvals)) for p in each] for each in reports],
-        quorums,
+    described = quorums.agreed(
+        [[(p.until, p.digest, p.kind, p.proposer, tuple(p.approvals)) for p in each] for each in reports]
     )
     latest = {  # while an approval is executed, f+1 replicas may have the approval and f+1 not yet
         digest: {

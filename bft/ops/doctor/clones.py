@@ -1,6 +1,5 @@
 """Reports second processes that use a replica's key, such as clones of its machine."""
 
-from collections import Counter
 from collections.abc import Sequence
 
 from bft.common.config.status import ReportedStatus
@@ -43,12 +42,11 @@ def _reported_hosts(statuses: Sequence[ReportedStatus], replica: int) -> dict[in
 
 def _origin(reports: dict[int, set[str]], quorums: Quorums) -> str:
     """Name the addresses that f+1 peers report.  If there are none, as behind proxies, attribute each address."""
-    counts = Counter(host for hosts in reports.values() for host in hosts)
-    confirmed = sorted(host for host, count in counts.items() if count >= quorums.weak)
+    confirmed = sorted(quorums.agreed(reports.values()))
     if confirmed:
         return f"from {', '.join(confirmed)}"
     claims = []
-    for host in sorted(counts):
+    for host in sorted(set().union(*reports.values())):
         reporters = [reporter for reporter, hosts in reports.items() if host in hosts]
         claims.append(f"from {host} according to {named(reporters)}")
     return ", and ".join(claims)

@@ -4,7 +4,6 @@ import asyncio
 import sys
 import sysconfig
 import time
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from shlex import quote
@@ -63,12 +62,12 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *causes_of_slowness(answers(observations), quorums),
         *_still_useful(verdict.findings, silences),
         *stuck(earlier, observations),
-        *_nearly_full(observations, weak=quorums.weak),
-        *_near_quota(observations, weak=quorums.weak),
-        *_near_connection_limits(observations, weak=quorums.weak),
-        *lacking_index_space(observations, weak=quorums.weak),
-        *_revocations_differ(cluster, observations, weak=quorums.weak),
-        *expiring(cluster.directory, observations, weak=quorums.weak),
+        *_nearly_full(observations, quorums),
+        *_near_quota(observations, quorums),
+        *_near_connection_limits(observations, quorums),
+        *lacking_index_space(observations, quorums),
+        *_revocations_differ(cluster, observations, quorums),
+        *expiring(cluster.directory, observations, quorums),
         *lagging_archives(observations),
         *[Finding(Kind.STATES_DIFFER, None, text) for text in differences],
         *silences,
@@ -177,22 +176,22 @@ def _slow_python() -> list[str]:
     return notes
 
 
-def _nearly_full(observations: Sequence[Observation], *, weak: int) -> list[Finding]:
+def _nearly_full(observations: Sequence[Observation], quorums: Quorums) -> list[Finding]:
     """Return a finding if f+1 replicas report that the service's store is nearly full."""
     stores = [o.status.store for o in observations if o.status.store is not None]
-    if sum(10 * store.bytes > 9 * store.bytes_max for store in stores) < weak:
+    if sum(10 * store.bytes > 9 * store.bytes_max for store in stores) < quorums.weak:
         return []
     remedy = "delete some data, or raise the limit with `bft policy apply`"
     return [Finding(Kind.STORE_SPACE, None, "the store is nearly full", remedy)]
 
 
-def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[Finding]:
+def _near_quota(observations: Sequence[Observation], quorums: Quorums) -> list[Finding]:
     """Return a finding for each quota that f+1 replicas report as nearly used up."""
-    said: Counter[tuple[str, str]] = Counter()
-    for o in observations:
-        quotas = o.status.quotas
-        said.update({(quota.scope, quota.unit) for quota in quotas if 10 * quota.used > 9 * quota.limit})
-    return [_near_limit(of, unit) for (of, unit), replicas in sorted(said.items()) if replicas >= weak]
+    reports = [
+        [(quota.scope, quota.unit) for quota in o.status.quotas if 10 * quota.used > 9 * quota.limit]
+        for o in observations
+    ]
+    return [_near_limit(of, unit) for of, unit in sorted(quorums.agreed(reports))]
 
 
 def _near_limit(of: str, unit: str) -> Finding:
@@ -208,7 +207,7 @@ def _near_limit(of: str, unit: str) -> Finding:
     return Finding(Kind.STORE_SPACE, None, text, remedy)
 
 
-def _near_connection_limits(observations: Sequence[Observation], *, weak: int) -> Iterator[Finding]:
+def _near_connection_limits(observations: Sequence[Observation], quorums: Quorums) -> Iterator[Finding]:
     """Report each replica that is nearly full of clients, and each identity that f+1 replicas report as nearly full."""
     for o in observations:
         status = o.status
@@ -218,15 +217,15 @@ def _near_connection_limits(observations: Sequence[Observation], *, weak: int) -
             if status.clients_max < _CLIENTS_MAX:
                 remedy += f"; it accepts {_CLIENTS_MAX:,} if it may open 4,096 files"
             yield Finding(Kind.CONNECTION_LIMIT, o.id, text, remedy)
-    said = Counter(name for o in observations for name in o.status.crowded_identities)
-    for name, replicas in sorted(said.items()):
-        if replicas >= weak:
-            text = f"the identity {name} uses more than 90 % of its 64 connections"
-            remedy = "give some of its processes another identity with `bft ca issue`"
-            yield Finding(Kind.CONNECTION_LIMIT, None, text, remedy)
+    for name in sorted(quorums.agreed([o.status.crowded_identities for o in observations])):
+        text = f"the identity {name} uses more than 90 % of its 64 connections"
+        remedy = "give some of its processes another identity with `bft ca issue`"
+        yield Finding(Kind.CONNECTION_LIMIT, None, text, remedy)
 
 
-def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[Finding]:
+def _revocations_differ(
+    cluster: ClusterDirectory, observations: Sequence[Observation], quorums: Quorums
+) -> list[Finding]:
     """Return a finding if the cluster and the CA have different revocation lists.
 
     This means that `bft ca revoke` was killed before sending the list, or that the CA's directory is an old copy.
@@ -238,7 +237,7 @@ def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observ
         latest = sha256(revocations.read_bytes()).hex() if revocations.exists() else ""
     except (OSError, InvalidCertificate):  # the CA is kept elsewhere, or the user is not allowed to read its files
         return []
-    if sum(dict(status.revocations).get(own, "") != latest for status in answers(observations)) < weak:
+    if sum(dict(status.revocations).get(own, "") != latest for status in answers(observations)) < quorums.weak:
         return []
     if latest:
         text = "the cluster's revocation list differs from the CA's"

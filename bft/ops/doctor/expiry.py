@@ -1,7 +1,6 @@
 """Finds out when the certificates in a member's directory expire, for `bft doctor` and for Prometheus."""
 
 import time
-from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from shlex import join
@@ -14,6 +13,7 @@ from bft.ops.founding.certificates import SOON_NS, held_certificates, unusable_i
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
+from bft.protocol.quorum import Quorums
 from bft_crypto.ca import read_gateway_certificates, read_issued, read_public, read_revoked
 from bft_crypto.certificates import Role
 
@@ -66,7 +66,7 @@ def _renewal(verb: str, directory: Path, *words: str) -> str:
     return f"renew it with `{join(['bft', 'ca', verb, str(directory), *words])}`"
 
 
-def expiring(directory: Path, observations: Sequence[Observation], *, weak: int) -> list[Finding]:
+def expiring(directory: Path, observations: Sequence[Observation], quorums: Quorums) -> list[Finding]:
     """Return a finding for each certificate that expires soon and is in the directory or, per f+1 replicas, in use."""
     try:
         here = expiries(directory)
@@ -78,13 +78,12 @@ def expiring(directory: Path, observations: Sequence[Observation], *, weak: int)
     found = [
         Finding(Kind.CERTIFICATE, None, f"the certificate of {each.holder} {each.when}", each.advice) for each in soon
     ]
-    said: Counter[CertificateExpiry] = Counter()
-    for o in observations:
-        said.update({CertificateExpiry(each.name, each.not_after * SECOND, "") for each in o.status.certificates})
+    agreed = quorums.agreed([o.status.certificates for o in observations])
+    in_use = sorted([CertificateExpiry(each.name, each.not_after * SECOND, "") for each in agreed])
     named = {each.holder for each in soon}
     remedy = "its member should renew it with `bft ca renew` and give the new file to the client"
     return found + [
         Finding(Kind.CERTIFICATE, None, f"the client {each.holder} uses a certificate that {each.when}", remedy)
-        for each, replicas in sorted(said.items())
-        if replicas >= weak and each.not_after < time.time_ns() + SOON_NS and each.holder not in named
+        for each in in_use
+        if each.not_after < time.time_ns() + SOON_NS and each.holder not in named
     ]

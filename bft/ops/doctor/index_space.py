@@ -17,6 +17,7 @@ from typing import Final
 from bft.common.config.policy import size_text
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
+from bft.protocol.quorum import Quorums
 
 COPIED_FACTOR: Final = 2  # the most that an entry occupies, relative to its row, if its value is copied from the row
 COMPUTED_FACTOR: Final = 9  # the same for any value
@@ -44,10 +45,9 @@ def _outermost(quotas: Mapping[str, int]) -> dict[str, int]:
     }
 
 
-def lacking_index_space(observations: Sequence[Observation], *, weak: int) -> list[Finding]:
+def lacking_index_space(observations: Sequence[Observation], quorums: Quorums) -> list[Finding]:
     """Return a finding if the reports of f+1 replicas show the same shortage."""
-    said = Counter(map(_shortage, observations))
-    return [finding for finding, replicas in said.items() if finding and replicas >= weak]
+    return quorums.agreed([[finding] for finding in map(_shortage, observations) if finding])
 
 
 def _shortage(observation: Observation) -> Finding | None:

@@ -4,7 +4,6 @@ None of the replicas' reports can be verified.  The cluster's reach is therefore
 blocks a membership change, because otherwise a faulty replica could prevent its own replacement.
 """
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 
 from bft.common.config.status import ArchiveLag, JournalExtent, JournalRisks
@@ -21,7 +20,8 @@ def journal_notes(observations: Sequence[Observation]) -> list[str]:
     `observations` must contain one observation for each replica.
     """
     journals = _journals(observations)
-    weak = Quorums.of(len(observations)).weak
+    quorums = Quorums.of(len(observations))
+    weak = quorums.weak
     kept = [journal for journal in journals.values() if journal.first]
     notes = []
     first = 0
@@ -40,7 +40,7 @@ def journal_notes(observations: Sequence[Observation]) -> list[str]:
                 f"{_claim(journals, rare)}, but fewer than {weak} of the replicas that answer keep all of that; "
                 "save it in an archive with `bft journal sync`"
             )
-    return [*notes, *_risk_notes(observations, weak)]
+    return [*notes, *_risk_notes(observations, quorums)]
 
 
 def lagging_archives(observations: Sequence[Observation]) -> list[Finding]:
@@ -71,12 +71,11 @@ def _risks(observations: Sequence[Observation]) -> dict[int, JournalRisks]:
     return {o.id: o.status.journal_risks for o in observations if o.status.journal_risks is not None}
 
 
-def _risk_notes(observations: Sequence[Observation], weak: int) -> list[str]:
-    throttled = Counter([tenant for risks in _risks(observations).values() for tenant in set(risks.throttled)])
+def _risk_notes(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
+    throttled = quorums.agreed([risks.throttled for risks in _risks(observations).values()])
     return [
         f"{tenant} is throttled because it fills the journal too fast; see journal_size and journal_minutes"
-        for tenant, count in sorted(throttled.items())
-        if count >= weak
+        for tenant in sorted(throttled)
     ]
 
 

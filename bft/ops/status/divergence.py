@@ -124,11 +124,11 @@ async def find_dissent(
     Returns those suspects and a description of the request, or None.  Any f + 1 replicas include a correct one, so
     faulty replicas cannot make a suspect look wrong.
     """
-    weak = Quorums.of(config.parameters.n).weak
+    quorums = Quorums.of(config.parameters.n)
     asked = _Replicas(config, identity, replicas, own)
 
     def outvoted(said: Mapping[int, Hashable]) -> list[int]:
-        vouched = {answer for answer, count in Counter(said.values()).items() if count >= weak}
+        vouched = set(quorums.agreed([[answer] for answer in said.values()]))
         return [replica for replica in said if replica in suspects and vouched - {said[replica]}]
 
     for seq in [seq for seq, digests in await asked.digests(after) if outvoted(digests)][:_BATCHES_MAX]:

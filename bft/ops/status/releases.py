@@ -36,8 +36,7 @@ def approved_releases(observations: Sequence[Observation], quorums: Quorums) -> 
     if not said or said[0][1] < quorums.weak:
         return None
     reports = [release_of(o.status) for o in bound if o.status.approved_code == said[0][0]]
-    waiting = Counter([code for report in reports for code in dict.fromkeys(report.successors)])
-    successors = tuple([code for code, count in waiting.items() if count >= quorums.weak])
+    successors = tuple(quorums.agreed([report.successors for report in reports]))
     lacking = sum([report.may_execute and not report.is_published for report in reports])  # others may be behind
     return Approved(said[0][0], successors, is_published=lacking < quorums.weak)
 
@@ -115,10 +114,7 @@ def release_findings(observations: Sequence[Observation], quorums: Quorums, advi
 
 def release_notes(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
     """Return the warnings that f + 1 replicas give about dependencies that the release's digest does not cover."""
-    said: Counter[str] = Counter()
-    for o in observations:
-        said.update(set(release_of(o.status).warnings))
-    return sorted([warning for warning, count in said.items() if count >= quorums.weak])
+    return sorted(quorums.agreed([release_of(o.status).warnings for o in observations]))
 
 
 def _problem_at(status: ReportedStatus, advice: Advice, *, needs_override: bool) -> tuple[str, str] | None:

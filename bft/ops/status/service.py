@@ -1,6 +1,6 @@
 """Combines what the replicas report about a typed service: its version, its calls and its migrations."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
@@ -53,17 +53,16 @@ def _counts(reports: Sequence[OperationCounts], quorums: Quorums) -> OperationCo
 
 
 def _migration(reports: Sequence[MigrationStatus], quorums: Quorums) -> MigrationStatus:
-    keys = [report.failing_key for report in reports]
-    listed = Counter([key for report in reports for key in set(report.set_aside_keys)])
+    failing = quorums.agreed([[report.failing_key] for report in reports if report.failing_key])
     return MigrationStatus(
         version=reports[0].version,
         is_complete=quorums.vouched([report.is_complete for report in reports]),
         rows_done=quorums.vouched([report.rows_done for report in reports]),
         rows_left=quorums.vouched([report.rows_left for report in reports]),
         duplicates=quorums.vouched([report.duplicates for report in reports]),
-        failing_key=next((key for key in keys if key and keys.count(key) >= quorums.weak), ""),
+        failing_key=failing[0] if failing else "",
         set_aside=quorums.vouched([report.set_aside for report in reports]),
-        set_aside_keys=sorted([key for key, count in listed.items() if count >= quorums.weak]),
+        set_aside_keys=sorted(quorums.agreed([report.set_aside_keys for report in reports])),
     )
 
 

@@ -2835,8 +2835,8 @@ MUTANTS = (
     Mutant(
         "service: one liar stops a rolling restart",
         "bft/ops/status/divergence.py",
-        "if count >= weak}",
-        "if count >= 1}",
+        "vouched = set(quorums.agreed(",
+        "vouched = set(Quorums.of(1).agreed(",
     ),
     Mutant(
         "service: a liar hides a difference behind invented ones",

@@ -69,3 +69,7 @@ def test_checkpoint_votes_for_different_roots_do_not_form_a_certificate(stage: S
 @pytest.mark.parametrize("lie", [0, 1000])
 def test_f_liars_cannot_push_a_vouched_value_outside_the_range_of_honest_values(lie):
     assert 10 <= Quorums.of(7).vouched([10, 11, 12, 13, 14, lie, lie]) <= 14
+
+
+def test_f_liars_cannot_make_a_fact_agreed_by_repeating_it() -> None:
+    assert Quorums.of(4).agreed([["lie", "lie"], ["b", "a"], ["a", "b"], []]) == ["b", "a"]

@@ -14,6 +14,7 @@ from bft.common.net.remote import Remote
 from bft.errors import ExitCode
 from bft.ops.doctor.expiry import expiring
 from bft.ops.founding.certificates import CertificateRegistry
+from bft.protocol.quorum import Quorums
 from bft.replica.monitoring.status import first_to_expire
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.gateway_certificates import GatewayCertificate
@@ -33,7 +34,7 @@ def bft(line: str) -> None:
 
 
 def findings(*reports: list[dict[str, object]]) -> list[str]:
-    return [str(each) for each in expiring(HOME, [up(0, certificates=report) for report in reports], weak=2)]
+    return [str(each) for each in expiring(HOME, [up(0, certificates=report) for report in reports], Quorums.of(4))]
 
 
 @pytest.mark.parametrize(

@@ -52,6 +52,7 @@ from bft.ops.journal.archive.files import (
 from bft.ops.journal.archive.salvage import salvage_ranges
 from bft.ops.journal.archive.segments import ArchivedSegments
 from bft.ops.journal.archive.tiles import Content, known_hashes, lower_tiles, proven_leaves, upper_tiles
+from bft.protocol.quorum import Quorums
 from bft.replica.storage import files
 from bft.replica.storage.hash_file import HASHES
 from bft_crypto.keys import InvalidKey, PrivateKey
@@ -73,7 +74,7 @@ def published_keys(epochs: Epochs) -> bytes:
             "epoch": config.epoch,
             "first_size": first,
             "last_size": last,
-            "signatures_needed": (len(config.replicas) - 1) // 3 + 1,
+            "signatures_needed": Quorums.of(len(config.replicas)).weak,
             "keys": [{"member": each.member, "key": verifier_key(origin, each.public_key)} for each in config.replicas],
         }
         for config, first, last in zip(epochs.configs, begins, [*begins[1:], None], strict=True)

@@ -36,6 +36,7 @@ from bft.execution.state.tree_keys import application_key
 from bft.execution.trace import ALIAS, BatchTrace
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.advice import LOCAL, Advice
+from bft.ops.status.finding import by_claim, listed
 from bft.protocol.contract.canonical import readable_call
 from bft.protocol.quorum import Quorums
 from bft.replica.storage.recent_results import read_trace
@@ -274,7 +275,7 @@ def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums, ad
     what = _request(steps)
     parts = [part for part in ("results", "writes") if len({getattr(step, part) for step in steps.values()}) > 1]
     said = _effects(steps)
-    groups = " / ".join([_listed(group) for group in _groups(said).values()])
+    groups = " / ".join([listed(group) for group in by_claim(said).values()])
     found = f"the first difference is in batch {seq}: {what}, has different {' and '.join(parts)} at replicas {groups}"
     if _dissent(said) <= quorums.f:
         return found
@@ -284,19 +285,8 @@ def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums, ad
     )
 
 
-def _groups(said: Mapping[int, T]) -> dict[T, list[int]]:
-    groups: dict[T, list[int]] = {}
-    for replica, answer in said.items():
-        groups.setdefault(answer, []).append(replica)
-    return groups
-
-
 def _by_answer(said: Mapping[int, T], shown: Callable[[T], str]) -> str:
-    return "; ".join([f"{shown(answer)} at {_listed(group)}" for answer, group in _groups(said).items()])
-
-
-def _listed(replicas: list[int]) -> str:
-    return ", ".join(map(str, replicas))
+    return "; ".join([f"{shown(answer)} at {listed(group)}" for answer, group in by_claim(said).items()])
 
 
 def _text(data: bytes) -> str:

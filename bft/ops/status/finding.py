@@ -1,8 +1,11 @@
 """A problem that the status or the doctor has found.  Code decides by a finding's kind, never by its wording."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import TypeVar
+
+T = TypeVar("T", bound=Hashable)
 
 
 class Kind(Enum):
@@ -62,6 +65,14 @@ class Finding:
 
     def __str__(self) -> str:
         return f"{self.text}; {self.remedy}" if self.remedy else self.text
+
+
+def by_claim(claims: Mapping[int, T]) -> dict[T, list[int]]:
+    """Group the replicas by what they claim."""
+    groups: dict[T, list[int]] = {}
+    for replica, claim in claims.items():
+        groups.setdefault(claim, []).append(replica)
+    return groups
 
 
 def listed(replicas: Iterable[int]) -> str:

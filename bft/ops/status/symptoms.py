@@ -5,13 +5,13 @@ accusation only if its signatures verify.  Everything else is shown as a quotati
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
 from bft.common.config.status import ReportedStatus, TransferFigures
 from bft.ops.status.advice import Advice
-from bft.ops.status.finding import Finding, Kind, listed, named, quoted
+from bft.ops.status.finding import Finding, Kind, by_claim, listed, named, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.participation import Participation, is_broken
 from bft.ops.status.releases import release_findings
@@ -186,19 +186,11 @@ def _old_images(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
 
 def _runtimes(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     """Report replicas that run a user's service with different Pythons, even before their states differ."""
-    holders = _holders({status.id: status.runtime.python for status in statuses if status.runtime})
+    holders = by_claim({status.id: status.runtime.python for status in statuses if status.runtime})
     if len(holders) > 1:
         shown = "; ".join(f"{quoted(claim)} at {listed(held)}" for claim, held in holders.items())
         text = f"replicas run the service under different Python versions ({shown}), so results may differ"
         yield Finding(Kind.RUNTIMES_DIFFER, None, text, "install the same version on all replicas")
-
-
-def _holders(claims: Mapping[int, str]) -> dict[str, list[int]]:
-    """Group the replicas by what they claim."""
-    holders = defaultdict(list)
-    for replica, claim in claims.items():
-        holders[claim].append(replica)
-    return holders
 
 
 def _failures(statuses: Sequence[ReportedStatus], quorums: Quorums) -> Iterator[Finding]:
@@ -231,7 +223,7 @@ def _states(statuses: Sequence[ReportedStatus], quorums: Quorums) -> Iterator[Fi
         roots = {
             status.id: status.state_root for status in statuses if status.last_executed == seq and status.state_root
         }
-        holders = _holders(roots)
+        holders = by_claim(roots)
         if len(holders) > 1:
             shown = ", ".join(f"{root[:12]} at {listed(held)}" for root, held in holders.items())
             differing = len(roots) - max(map(len, holders.values()))

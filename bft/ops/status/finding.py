@@ -40,7 +40,6 @@ class Kind(Enum):
     CLONE = auto()
     STATES_DIFFER = auto()
     SERVICE_FAILS = auto()
-    MIGRATION_FAILS = auto()
 
     # --- unfinished or overdue maintenance
     OLD_IMAGE = auto()

@@ -1,12 +1,11 @@
 """Combines what the replicas report about a typed service: its version, its calls and its migrations."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from msgspec import Struct
 
 from bft.common.config.status import MigrationStatus, OperationCounts
-from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.protocol.quorum import Quorums
 
@@ -64,18 +63,6 @@ def _migration(reports: Sequence[MigrationStatus], quorums: Quorums) -> Migratio
         set_aside=quorums.vouched([report.set_aside for report in reports]),
         set_aside_keys=sorted(quorums.agreed([report.set_aside_keys for report in reports])),
     )
-
-
-def migration_findings(observations: Sequence[Observation], quorums: Quorums) -> Iterator[Finding]:
-    """Yield a finding for each migration that cannot continue."""
-    report = service_report(observations, quorums)
-    if report is None:
-        return
-    for table, each in report.migrations.items():
-        if each.failing_key:
-            text = f"the migration of the table {table} fails at the row {each.failing_key}, which was left unchanged"
-            remedy = "see the replicas' logs for the cause, and fix the migration in a new version"
-            yield Finding(Kind.MIGRATION_FAILS, None, text, remedy)
 
 
 def migration_notes(report: ServiceReport | None) -> list[str]:

@@ -15,7 +15,6 @@ from bft.ops.status.finding import Finding, Kind, by_claim, listed, named, quote
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.participation import Participation, is_broken
 from bft.ops.status.releases import release_findings
-from bft.ops.status.service import migration_findings
 from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
 
@@ -61,7 +60,6 @@ def find_symptoms(
     yield from _old_images(statuses)
     yield from _runtimes(statuses)
     yield from release_findings(observations, quorums, advice)
-    yield from migration_findings(observations, quorums)
     yield from _failures(statuses, quorums)
     yield from _states(statuses, quorums)
     yield from _convicted(observations)

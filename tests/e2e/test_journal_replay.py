@@ -42,7 +42,7 @@ def test_a_restore_can_undo_a_mistaken_delete_and_continue_the_journal(old: Path
     bft("kv", "put", "k", "again", "--cluster", new)
     bft("journal", "sync", later, "--fresh", "--cluster", new)
 
-    (first,) = open_archive(later, new).entries(1, 1)
+    first = open_archive(later, new).entry(1)
     assert first.follows == (until, root := open_archive(archive, old).root_at(until))
     assert f"after batch {until} of its journal, with the root {root.hex()}" in bft("journal", "show", later)
     assert "pass --genesis" in bft("journal", "replay", later, code=2)

@@ -36,12 +36,8 @@ def receipts_of_calls(archive: Archive, seq: Seq) -> list[Receipt]:
 
 def receipt_of_offset(archive: Archive, offset: int) -> EventReceipt:
     """Create a receipt for the event at the given offset.  Raises BftError."""
-
-    def next_offset(seq: Seq) -> int:
-        return next(archive.entries(seq, seq)).next_offset
-
     for kept in archive.ranges:
-        place = bisect_right(kept, offset, key=next_offset)
+        place = bisect_right(kept, offset, key=lambda seq: archive.entry(seq).next_offset)
         if place < len(kept):
             batch = _batch(archive, kept[place])
             for at, event in enumerate(batch.events):

@@ -257,7 +257,7 @@ def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
     has_last, has_next = [any(each in kept for kept in archive.ranges) for each in (seq, seq + 1)]
     if (has_last or has_next) and archive.root_at(seq) != edge_in(state).root:
         difference = "journals up to"
-    elif has_next and next(archive.entries(seq + 1, seq + 1)).state != state.root:
+    elif has_next and archive.entry(seq + 1).state != state.root:
         difference = "states after"
     else:
         return

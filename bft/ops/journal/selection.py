@@ -5,7 +5,7 @@ therefore cannot bisect.  It reads all entries, which are small, and then only t
 """
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from itertools import groupby
 from typing import NamedTuple, TypeAlias
 
@@ -23,6 +23,7 @@ from bft.ops.journal.descriptions import Described, describe
 from bft.ops.journal.releases import overrides_in, release_put_in_force
 from bft.protocol.contract.stores import prefix_end
 from bft.protocol.messages import Seq
+from bft.protocol.values.scalars import nanoseconds_of
 
 Moment: TypeAlias = Seq | datetime  # as an upper bound, a batch is inclusive and a time is exclusive
 
@@ -125,8 +126,8 @@ def _in_time(archive: Archive, run: range, wanted: Selection) -> Iterator[range]
     if not isinstance(wanted.since, datetime) and not isinstance(wanted.until, datetime):
         yield run
         return
-    since_ns = ns_of(wanted.since) if isinstance(wanted.since, datetime) else 0
-    times = range(since_ns, ns_of(wanted.until) if isinstance(wanted.until, datetime) else 1 << 64)
+    since_ns = nanoseconds_of(wanted.since) if isinstance(wanted.since, datetime) else 0
+    times = range(since_ns, nanoseconds_of(wanted.until) if isinstance(wanted.until, datetime) else 1 << 64)
 
     def may_fit(entry: JournalEntry | range) -> bool:
         return isinstance(entry, range) or entry.time_ns in times
@@ -164,18 +165,13 @@ def _named(pattern: bytes) -> Keys:
     return Keys(pattern[:-1], prefix_end(pattern[:-1])) if pattern.endswith(b"*") else _one(pattern)
 
 
-def ns_of(time: datetime) -> int:
-    """Convert a time to nanoseconds since 1970."""
-    return (time - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1) * 1000
-
-
 def last_before(archive: Archive, time: datetime) -> Seq | None:
     """Return the batch that precedes the first batch at or after `time`, or None if the archive ends before that time.
 
     With this definition, every archive that reaches the time gives the same answer.  Raises BftError if the time may
     fall within a gap.
     """
-    until_ns = ns_of(time)
+    until_ns = nanoseconds_of(time)
     previous = 0
     for kept in archive.ranges:
         for entry in archive.read_entries(kept.start, kept.stop - 1):

@@ -38,14 +38,14 @@ def test_later_batches_are_readable_without_the_first_segment(history, archive):
     (archive / "private/segments/000").unlink()
     opened = Archive.open(archive, history.epochs)
     assert [batch.entry.encode() for batch in opened.batches(60, 130)] == history.leaves[59:130]
-    assert [entry.encode() for entry in opened.entries(60, 130)] == history.leaves[59:130]
+    assert [opened.entry(seq).encode() for seq in range(60, 131)] == history.leaves[59:130]
     assert opened.root_at(77) == merkle.root(history.leaves[:77])
 
 
 def test_a_reader_does_not_return_batches_from_a_forked_history(history, other, archive):
     (archive / "private/segments/001").write_bytes(other.segments[33])
     opened = Archive.open(archive, history.epochs)
-    assert [entry.encode() for entry in opened.entries(33, 64)] == history.leaves[32:64]
+    assert [opened.entry(seq).encode() for seq in range(33, 65)] == history.leaves[32:64]
     assert [each for each in opened.read(33, 64) if isinstance(each, range)] == [range(41, 42)]
 
 

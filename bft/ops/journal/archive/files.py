@@ -245,7 +245,8 @@ def without(ranges: Sequence[range], others: Sequence[range]) -> list[range]:
         result.append(range(start, each.stop))
     return list(filter(None, result))
 
-    # --- reading untrusted files
+
+# --- reading untrusted files
 
 
 def regular(path: Path) -> Path:

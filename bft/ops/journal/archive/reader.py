@@ -39,9 +39,8 @@ class Archive:
         self.epochs: Final = epochs  #: The known epochs, including those that the archive proves.
         self.proven_ranges: Final = proven_ranges
         self.segments: Final = ArchivedSegments(path, epochs, proven_ranges)
-        self.size: Final = proven_ranges[
-            -1
-        ].end.size  #: The sequence number of the last batch, even if that batch is lost.
+        #: The sequence number of the last batch, even if that batch is lost.
+        self.size: Final = proven_ranges[-1].end.size
         #: The sequence numbers that the archive is believed to contain.  Anything outside these ranges is a gap.
         self.ranges = without([each.batches for each in proven_ranges], lost)
         self.damage: Final[list[Damage]] = []  #: The damage that `read` and `read_entries` have encountered so far.
@@ -101,18 +100,16 @@ class Archive:
     def time_of(self, seq: Seq) -> int | None:
         """Return a batch's timestamp in nanoseconds, or None if its entry is missing from the archive."""
         try:
-            return next(self.entries(seq, seq)).time_ns
+            return self.entry(seq).time_ns
         except VerificationFailed:
             return None
 
     # --- for readers that need every batch
 
-    def entries(self, first: Seq, last: Seq) -> Iterator[JournalEntry]:
-        """Yield the entries from `first` to `last`, inclusive."""
-        while first <= last:
-            head, _ = self.segments.head(first)
-            yield from self._entries_of(head, first, last)
-            first = head.after.size + 1
+    def entry(self, seq: Seq) -> JournalEntry:
+        """Return the entry of one batch."""
+        head, _ = self.segments.head(seq)
+        return next(self._entries_of(head, seq, seq))
 
     def batches(self, first: Seq, last: Seq) -> Iterator[JournalBatch]:
         """Yield the batches from `first` to `last`, inclusive."""

@@ -107,6 +107,11 @@ class _Incoming:
             file.write(content)
         self.waiting[target] = path
 
+    def write(self, target: Path, content: bytes) -> None:
+        """Make a file durable now, together with those that are waiting."""
+        self.put(target, content)
+        self.flush()
+
     def flush(self) -> None:
         """Durably move the staged files into place.  The disk writes all of them while the first fsync is waiting."""
         directories: set[Path] = set()
@@ -287,11 +292,9 @@ class ArchiveWriter:
             self._write_epochs()
         if self._added or self._rewrites:
             for folder in (PUBLIC, PRIVATE):  # two copies, because this file cannot be rebuilt from the segments
-                self._incoming.put(self.path / folder / RANGES, encode_ranges(proven_ranges))
-                self._incoming.flush()
+                self._incoming.write(self.path / folder / RANGES, encode_ranges(proven_ranges))
         if self.lost != self._saved_lost:
-            self._incoming.put(self.path / PRIVATE / LOST, encode_lost(self.lost))
-            self._incoming.flush()
+            self._incoming.write(self.path / PRIVATE / LOST, encode_lost(self.lost))
         if self._rewrites:
             self._withdraw_old_proofs()
         self.proven_ranges = proven_ranges
@@ -307,9 +310,8 @@ class ArchiveWriter:
         for run in self._runs:
             segments.hashes.add(run)
         if self._rewrites:
-            for proven_range in reversed(
-                proven_ranges
-            ):  # backwards, so that the proof of each head finds the later hashes
+            # Backwards, so that the proof of each head finds the later hashes.
+            for proven_range in reversed(proven_ranges):
                 for first in proven_range.batches[:: segments.interval][::-1]:
                     with suppress(VerificationFailed):
                         segments.hashes.add(Run.of(segments.head(first)[0]))
@@ -385,8 +387,7 @@ class ArchiveWriter:
         for path in self._epoch_files:
             self._incoming.put(path, self.epochs.encode())
         self._incoming.flush()
-        self._incoming.put(self._public / KEYS, published_keys(self.epochs))
-        self._incoming.flush()
+        self._incoming.write(self._public / KEYS, published_keys(self.epochs))
 
     def _pin(self) -> None:
         if not (self.path / FILE_NAME).exists():
@@ -396,8 +397,7 @@ class ArchiveWriter:
         """Remove the epoch-change proofs that release 0.1 published, as they reveal members' reasons and addresses."""
         with suppress(VerificationFailed, FileNotFoundError):
             proof = TwoHistories.load(self._public / TWO_HISTORIES, self.epochs)
-            self._incoming.put(self._public / TWO_HISTORIES, proof.encode())
-            self._incoming.flush()
+            self._incoming.write(self._public / TWO_HISTORIES, proof.encode())
         if self._old_proofs.exists():
             files.remove(self._old_proofs)
 
@@ -441,14 +441,12 @@ class ArchiveWriter:
     def publish(self, checkpoint: ProvenCheckpoint, note: bytes) -> None:
         """Publish a note that was returned by `next_note`, possibly with cosignatures added."""
         if note != self.note:
-            self._incoming.put(self._public / CHECKPOINT, note)
-            self._incoming.flush()
+            self._incoming.write(self._public / CHECKPOINT, note)
         self.checkpoint = checkpoint
         self.note = note
         key = f"{self.own_key}\n".encode()
         if read_bounded(self._public / OWN_KEY, len(key)) != key:
-            self._incoming.put(self._public / OWN_KEY, key)
-            self._incoming.flush()
+            self._incoming.write(self._public / OWN_KEY, key)
 
     def save_proof(self, proof: TwoHistories) -> Path:
         """Discard everything added since the last commit, and save `proof` unless the archive already has one."""
@@ -460,10 +458,8 @@ class ArchiveWriter:
             TwoHistories.load(target, self.epochs)
         except (VerificationFailed, FileNotFoundError):
             self._pin()
-            self._incoming.put(self._epoch_files[0], self.epochs.encode())
-            self._incoming.flush()
-            self._incoming.put(target, proof.encode())
-            self._incoming.flush()
+            self._incoming.write(self._epoch_files[0], self.epochs.encode())
+            self._incoming.write(target, proof.encode())
         return target
 
 

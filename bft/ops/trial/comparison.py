@@ -121,7 +121,7 @@ class Comparison:
         if len(failures) > _SHOWN_MAX:
             self._report(f"and {len(failures) - _SHOWN_MAX:,} more")
 
-    def _run(self, release: Release | None, name: str, check: Callable[["_Checks"], T], *, is_fresh: bool = False) -> T:
+    def _run(self, release: Release, name: str, check: Callable[["_Checks"], T], *, is_fresh: bool = False) -> T:
         """Return the result of `check`, which runs in a new `Child` that has imported `release`."""
         work = partial(_check_in_child, check, release, name, self._inputs)
         doing = "starting"
@@ -150,9 +150,7 @@ def _require_same(trace: _Trace, second_trace: _Trace) -> None:
             )
 
 
-def _check_in_child(
-    check: Callable[["_Checks"], T], release: Release | None, name: str, inputs: _Inputs, parent: Parent
-) -> T:
+def _check_in_child(check: Callable[["_Checks"], T], release: Release, name: str, inputs: _Inputs, parent: Parent) -> T:
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # the service may print
     return check(_Checks(release, name, inputs, parent))
 
@@ -160,7 +158,7 @@ def _check_in_child(
 class _Checks:
     """Imports one release and finds its failures.  This runs in a child process."""
 
-    def __init__(self, release: Release | None, name: str, inputs: _Inputs, parent: Parent) -> None:
+    def __init__(self, release: Release, name: str, inputs: _Inputs, parent: Parent) -> None:
         try:
             code = inspect_release(inputs.config.service, release, parent=inputs.scratch).load(inputs.scratch)
             self._service: Final = code.create(inputs.config.service_options)

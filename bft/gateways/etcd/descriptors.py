@@ -14,6 +14,7 @@ from typing import Any, Final, Self, TypeVar, dataclass_transform, get_args, get
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 T = TypeVar("T")
+_PACKAGE: Final = "bft.gateways.etcd"
 _Field: Final = descriptor_pb2.FieldDescriptorProto
 _SCALARS: Final = {
     bytes: _Field.TYPE_BYTES,
@@ -59,20 +60,18 @@ def number(value: int, oneof: str = "") -> Any:
     return value, oneof
 
 
-def message_classes(package: str, declared: Iterable[type[Message]]) -> dict[str, Any]:
-    """Return the protobuf class for each declaration, by name.  An enum is nested in every message that uses it."""
-    file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto3")
-    for declaration in declared:
-        _describe(declaration, package, file.message_type.add(name=declaration.__name__))
+def message_classes(values: Iterable[object]) -> dict[str, Any]:
+    """Return the protobuf class for each declaration among the values, by name."""
+    file = descriptor_pb2.FileDescriptorProto(name=f"{_PACKAGE}.proto", package=_PACKAGE, syntax="proto3")
+    for value in values:
+        if isinstance(value, type) and issubclass(value, Message) and value is not Message:
+            _describe(value, file.message_type.add(name=value.__name__))
     pool = descriptor_pool.DescriptorPool()  # a private pool, because a program may also load an etcd client
-    pool.AddSerializedFile(file.SerializeToString())
-    return {
-        message.name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{package}.{message.name}"))
-        for message in file.message_type
-    }
+    return {kind.__name__: kind for kind in message_factory.GetMessages([file], pool).values()}
 
 
-def _describe(declaration: type[Message], package: str, message: Any) -> None:
+def _describe(declaration: type[Message], message: Any) -> None:
+    """Add the fields to a message's descriptor.  An enum is nested in every message that uses it."""
     oneofs: list[str] = []
     for name, hint in get_type_hints(declaration).items():
         is_list = get_origin(hint) is list
@@ -84,13 +83,13 @@ def _describe(declaration: type[Message], package: str, message: Any) -> None:
             field.type = _SCALARS[kind]
         elif issubclass(kind, IntEnum):
             field.type = _Field.TYPE_ENUM
-            field.type_name = f".{package}.{message.name}.{kind.__name__}"
+            field.type_name = f".{_PACKAGE}.{message.name}.{kind.__name__}"
             values = message.enum_type.add(name=kind.__name__).value
             for member in kind:
                 values.add(name=member.name, number=member.value)
         else:
             field.type = _Field.TYPE_MESSAGE
-            field.type_name = f".{package}.{kind.__name__}"
+            field.type_name = f".{_PACKAGE}.{kind.__name__}"
         if oneof:
             if oneof not in oneofs:
                 oneofs.append(oneof)

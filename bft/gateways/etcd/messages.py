@@ -1,10 +1,10 @@
 """The messages of etcd's v3 API, with the field names, types and numbers that etcd's clients send and expect.
 
-Fields and messages for features that the gateway does not support are omitted.
+Fields and messages for features that the gateway does not support are omitted.  A class has a docstring only where
+etcd's names leave something unsaid.
 """
 
 from enum import IntEnum, unique
-from typing import Final
 
 from bft.gateways.etcd.descriptors import Message, message_classes, number
 
@@ -12,17 +12,19 @@ from bft.gateways.etcd.descriptors import Message, message_classes, number
 
 
 class ResponseHeader(Message):
-    """The header that is included in every response."""
-
     cluster_id: int = number(1)
     member_id: int = number(2)
     revision: int = number(3)
     raft_term: int = number(4)
 
 
-class KeyValue(Message):
-    """A key with its value, revisions, version and lease."""
+class Response(Message):
+    """The base of the responses, which begin with the header."""
 
+    header: ResponseHeader = number(1)
+
+
+class KeyValue(Message):
     key: bytes = number(1)
     create_revision: int = number(2)
     mod_revision: int = number(3)
@@ -33,8 +35,6 @@ class KeyValue(Message):
 
 @unique
 class SortOrder(IntEnum):
-    """How a range is sorted."""
-
     NONE = 0
     ASCEND = 1
     DESCEND = 2
@@ -42,8 +42,6 @@ class SortOrder(IntEnum):
 
 @unique
 class SortTarget(IntEnum):
-    """The field by which a range is sorted."""
-
     KEY = 0
     VERSION = 1
     CREATE = 2
@@ -69,18 +67,13 @@ class RangeRequest(Message):
     max_create_revision: int = number(13)
 
 
-class RangeResponse(Message):
-    """The keys that were read."""
-
-    header: ResponseHeader = number(1)
+class RangeResponse(Response):
     kvs: list[KeyValue] = number(2)
     more: bool = number(3)
     count: int = number(4)
 
 
 class PutRequest(Message):
-    """A request to write a key."""
-
     key: bytes = number(1)
     value: bytes = number(2)
     lease: int = number(3)
@@ -89,32 +82,22 @@ class PutRequest(Message):
     ignore_lease: bool = number(6)
 
 
-class PutResponse(Message):
-    """The response to a put."""
-
-    header: ResponseHeader = number(1)
+class PutResponse(Response):
     prev_kv: KeyValue = number(2)
 
 
 class DeleteRangeRequest(Message):
-    """A request to delete a range of keys."""
-
     key: bytes = number(1)
     range_end: bytes = number(2)
     prev_kv: bool = number(3)
 
 
-class DeleteRangeResponse(Message):
-    """The response to a deletion, with the number of keys deleted."""
-
-    header: ResponseHeader = number(1)
+class DeleteRangeResponse(Response):
     deleted: int = number(2)
     prev_kvs: list[KeyValue] = number(3)
 
 
 class RequestOp(Message):
-    """One operation in a transaction."""
-
     request_range: RangeRequest = number(1, "request")
     request_put: PutRequest = number(2, "request")
     request_delete_range: DeleteRangeRequest = number(3, "request")
@@ -122,8 +105,6 @@ class RequestOp(Message):
 
 
 class ResponseOp(Message):
-    """The result of one operation in a transaction."""
-
     response_range: RangeResponse = number(1, "response")
     response_put: PutResponse = number(2, "response")
     response_delete_range: DeleteRangeResponse = number(3, "response")
@@ -142,8 +123,6 @@ class CompareResult(IntEnum):
 
 @unique
 class CompareTarget(IntEnum):
-    """The field of an entry that is compared."""
-
     VERSION = 0
     CREATE = 1
     MOD = 2
@@ -173,10 +152,7 @@ class TxnRequest(Message):
     failure: list[RequestOp] = number(3)
 
 
-class TxnResponse(Message):
-    """The result of a transaction."""
-
-    header: ResponseHeader = number(1)
+class TxnResponse(Response):
     succeeded: bool = number(2)
     responses: list[ResponseOp] = number(3)
 
@@ -188,10 +164,8 @@ class CompactionRequest(Message):
     physical: bool = number(2)
 
 
-class HeaderOnly(Message):
+class HeaderOnly(Response):
     """A response that contains only a header, as for Compact, LeaseRevoke and Defragment."""
-
-    header: ResponseHeader = number(1)
 
 
 class Empty(Message):
@@ -203,15 +177,11 @@ class Empty(Message):
 
 @unique
 class EventType(IntEnum):
-    """The kind of an event."""
-
     PUT = 0
     DELETE = 1
 
 
 class Event(Message):
-    """A change to one key."""
-
     type: EventType = number(1)
     kv: KeyValue = number(2)
     prev_kv: KeyValue = number(3)
@@ -219,15 +189,11 @@ class Event(Message):
 
 @unique
 class FilterType(IntEnum):
-    """The kinds of events that a watch can filter out."""
-
     NOPUT = 0
     NODELETE = 1
 
 
 class WatchCreateRequest(Message):
-    """A request to create a watch."""
-
     key: bytes = number(1)
     range_end: bytes = number(2)
     start_revision: int = number(3)
@@ -239,23 +205,16 @@ class WatchCreateRequest(Message):
 
 
 class WatchCancelRequest(Message):
-    """A request to cancel a watch."""
-
     watch_id: int = number(1)
 
 
 class WatchRequest(Message):
-    """A message from the client on a watch stream."""
-
     create_request: WatchCreateRequest = number(1, "request_union")
     cancel_request: WatchCancelRequest = number(2, "request_union")
     progress_request: Empty = number(3, "request_union")
 
 
-class WatchResponse(Message):
-    """A message from the server on a watch stream."""
-
-    header: ResponseHeader = number(1)
+class WatchResponse(Response):
     watch_id: int = number(2)
     created: bool = number(3)
     canceled: bool = number(4)
@@ -275,10 +234,7 @@ class LeaseGrantRequest(Message):
     ID: int = number(2)
 
 
-class LeaseGrantResponse(Message):
-    """The lease that was granted."""
-
-    header: ResponseHeader = number(1)
+class LeaseGrantResponse(Response):
     ID: int = number(2)
     TTL: int = number(3)
 
@@ -289,41 +245,32 @@ class LeaseRequest(Message):
     ID: int = number(1)
 
 
-class LeaseKeepAliveResponse(Message):
+class LeaseKeepAliveResponse(Response):
     """The new TTL of a renewed lease, or 0 if the lease does not exist."""
 
-    header: ResponseHeader = number(1)
     ID: int = number(2)
     TTL: int = number(3)
 
 
 class LeaseTimeToLiveRequest(Message):
-    """A request for the remaining TTL of a lease."""
-
     ID: int = number(1)
     keys: bool = number(2)
 
 
-class LeaseTimeToLiveResponse(Message):
+class LeaseTimeToLiveResponse(Response):
     """The remaining TTL of a lease, or -1 if the lease does not exist."""
 
-    header: ResponseHeader = number(1)
     ID: int = number(2)
     TTL: int = number(3)
-    grantedTTL: int = number(4)  # noqa: N815  # etcd's name
+    grantedTTL: int = number(4)
     keys: list[bytes] = number(5)
 
 
 class LeaseStatus(Message):
-    """One entry in a list of leases."""
-
     ID: int = number(1)
 
 
-class LeaseLeasesResponse(Message):
-    """The list of all leases."""
-
-    header: ResponseHeader = number(1)
+class LeaseLeasesResponse(Response):
     leases: list[LeaseStatus] = number(2)
 
 
@@ -337,16 +284,13 @@ class LockRequest(Message):
     lease: int = number(2)
 
 
-class LockResponse(Message):
+class LockResponse(Response):
     """The key that exists while the lock is held."""
 
-    header: ResponseHeader = number(1)
     key: bytes = number(2)
 
 
 class UnlockRequest(Message):
-    """A request to release a lock."""
-
     key: bytes = number(1)
 
 
@@ -367,10 +311,7 @@ class LeaderKey(Message):
     lease: int = number(4)
 
 
-class CampaignResponse(Message):
-    """The response that tells a candidate that it is now the leader."""
-
-    header: ResponseHeader = number(1)
+class CampaignResponse(Response):
     leader: LeaderKey = number(2)
 
 
@@ -382,15 +323,10 @@ class ProclaimRequest(Message):
 
 
 class LeaderRequest(Message):
-    """A request for the current leader of an election."""
-
     name: bytes = number(1)
 
 
-class LeaderResponse(Message):
-    """The leader's key and value."""
-
-    header: ResponseHeader = number(1)
+class LeaderResponse(Response):
     kv: KeyValue = number(2)
 
 
@@ -398,25 +334,18 @@ class LeaderResponse(Message):
 
 
 class Member(Message):
-    """A server that clients may connect to."""
-
     ID: int = number(1)
     name: str = number(2)
-    peerURLs: list[str] = number(3)  # noqa: N815  # etcd's name
-    clientURLs: list[str] = number(4)  # noqa: N815
+    peerURLs: list[str] = number(3)
+    clientURLs: list[str] = number(4)
 
 
-class MemberListResponse(Message):
-    """The list of all members."""
-
-    header: ResponseHeader = number(1)
+class MemberListResponse(Response):
     members: list[Member] = number(2)
 
 
 @unique
 class AlarmType(IntEnum):
-    """The kind of an alarm."""
-
     NONE = 0
     NOSPACE = 1
     CORRUPT = 2
@@ -424,69 +353,49 @@ class AlarmType(IntEnum):
 
 @unique
 class AlarmAction(IntEnum):
-    """The action that an alarm request performs."""
-
     GET = 0
     ACTIVATE = 1
     DEACTIVATE = 2
 
 
 class AlarmRequest(Message):
-    """A request to list, set or clear alarms."""
-
     action: AlarmAction = number(1)
-    memberID: int = number(2)  # noqa: N815  # etcd's name
+    memberID: int = number(2)
     alarm: AlarmType = number(3)
 
 
 class AlarmMember(Message):
-    """An alarm that is set for one member."""
-
-    memberID: int = number(1)  # noqa: N815  # etcd's name
+    memberID: int = number(1)
     alarm: AlarmType = number(2)
 
 
-class AlarmResponse(Message):
-    """The alarms that were listed, set or cleared."""
-
-    header: ResponseHeader = number(1)
+class AlarmResponse(Response):
     alarms: list[AlarmMember] = number(2)
 
 
-class StatusResponse(Message):
-    """The status of the server."""
-
-    header: ResponseHeader = number(1)
+class StatusResponse(Response):
     version: str = number(2)
-    dbSize: int = number(3)  # noqa: N815  # etcd's names
+    dbSize: int = number(3)
     leader: int = number(4)
-    raftIndex: int = number(5)  # noqa: N815
-    raftTerm: int = number(6)  # noqa: N815
-    raftAppliedIndex: int = number(7)  # noqa: N815
+    raftIndex: int = number(5)
+    raftTerm: int = number(6)
+    raftAppliedIndex: int = number(7)
     errors: list[str] = number(8)
-    dbSizeInUse: int = number(9)  # noqa: N815
+    dbSizeInUse: int = number(9)
 
 
 class HashKVRequest(Message):
-    """A request for the hash of the store at a revision."""
-
     revision: int = number(1)
 
 
-class HashKVResponse(Message):
-    """The hash of the store at a revision."""
-
-    header: ResponseHeader = number(1)
+class HashKVResponse(Response):
     hash: int = number(2)
     compact_revision: int = number(3)
 
 
-class AuthStatusResponse(Message):
-    """Whether clients have to authenticate."""
-
-    header: ResponseHeader = number(1)
+class AuthStatusResponse(Response):
     enabled: bool = number(2)
-    authRevision: int = number(3)  # noqa: N815
+    authRevision: int = number(3)
 
 
 class HealthRequest(Message):
@@ -502,5 +411,4 @@ class HealthResponse(Message):
 
 
 # From here on, each name refers to the protobuf class, while a type checker still sees the declaration above.
-_DECLARED: Final = [kind for kind in Message.__subclasses__() if kind.__module__ == __name__]
-globals().update(message_classes("bft.gateways.etcd", _DECLARED))
+globals().update(message_classes(globals().values()))

@@ -98,7 +98,7 @@ async def test_the_cost_of_replica_monitoring_does_not_grow_with_load(tmp_path, 
 async def test_the_cost_of_gateway_monitoring_does_not_grow_with_changed_keys(tmp_path, node):
     async with bft.connect(tmp_path, identity="test", timeout=60) as client:
         maintenance = MaintenanceService(Gateway(client, name="test", address="http://localhost"))
-        of_etcd = Monitoring(maintenance, Calls(maintenance.status)).pages
+        of_etcd = Monitoring(maintenance, Calls(maintenance.probe)).pages
         pages: dict[str, Callable[[], object]] = {path: partial(page, {}) for path, page in of_etcd.items()}
         pages["/readyz of the admin ports and of the HTTP gateway"] = partial(why_not_ready, client)
 

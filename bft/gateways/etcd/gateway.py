@@ -118,6 +118,10 @@ class Gateway:
             cluster_id=self.cluster_id, member_id=self.member_id, raft_term=RAFT_TERM, revision=revision
         )
 
+    async def current_header(self) -> ResponseHeader:
+        """Return a response header for the store's current revision."""
+        return self.header((await self.status()).revision)
+
 
 def member_id(cluster: str, url: str) -> int:
     """Return the member ID of the gateway at `url`.  All gateways of a cluster compute the same ID."""

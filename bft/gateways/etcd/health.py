@@ -8,7 +8,7 @@ from bft.client import NotAuthorised
 from bft.errors import ApplicationError, BftError, Overloaded, RolledBack
 from bft.gateways.etcd.errors import NO_LEADER, SERVICE_NOT_FOUND, Refused, refusal_of
 from bft.gateways.etcd.gateway import Send
-from bft.gateways.etcd.messages import Empty, HealthRequest, HealthResponse
+from bft.gateways.etcd.messages import HealthRequest, HealthResponse
 
 PROBE_INTERVAL_S: Final = 1.0
 _SILENT_INTERVALS_MAX: Final = 3  # etcd, too, waits for three election timeouts
@@ -16,7 +16,7 @@ _SERVING = 1
 _NOT_SERVING = 2
 _SERVICE_UNKNOWN = 3
 
-Probe = Callable[[Empty], Awaitable[object]]
+Probe = Callable[[], Awaitable[object]]
 
 
 async def obstacle(probe: Probe) -> Refused | None:
@@ -28,7 +28,7 @@ async def obstacle(probe: Probe) -> Refused | None:
     async def ask() -> Refused | None:
         while True:
             try:
-                await probe(Empty())
+                await probe()
             except (Refused, ApplicationError, Overloaded):
                 return None
             except (NotAuthorised, RolledBack) as error:  # retrying would not help
@@ -61,7 +61,7 @@ class HealthService:
         """Report SERVING if the cluster responds."""
         if request.service:
             raise SERVICE_NOT_FOUND
-        await self._probe(Empty())
+        await self._probe()
         return HealthResponse(status=_SERVING)
 
     async def watch(self, request: HealthRequest, send: Send) -> None:

@@ -320,7 +320,7 @@ class Http2Connection(asyncio.Protocol):
             self._transport.abort()
             self._close()
             return
-        with suppress(ngh2.NGH2Error):  # as in `_begin`
+        with suppress(ngh2.NGH2Error):  # the client has already cancelled the call
             self._session.reset_stream(stream_id, code)
         self._flush_soon()
 

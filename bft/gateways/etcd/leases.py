@@ -58,7 +58,7 @@ class LeaseService:
         while revoked.more:
             result = await self._call_if_exists(operation)
             if result is None:  # the replicas have deleted the remaining keys in the meantime
-                return HeaderOnly(header=await self._header())
+                return HeaderOnly(header=await self._gateway.current_header())
             revoked = kv.decode_lease_revoke(result)
         return HeaderOnly(header=self._gateway.header(revoked.revision))
 
@@ -93,13 +93,13 @@ class LeaseService:
             limit = kv.RANGE_LIMIT_MAX if request.keys else 0
             result = await self._call_if_exists(kv.encode_lease_status(request.ID, following, limit))
             if result is None:
-                return LeaseTimeToLiveResponse(header=await self._header(), ID=request.ID, TTL=-1)
+                return LeaseTimeToLiveResponse(header=await self._gateway.current_header(), ID=request.ID, TTL=-1)
             status = kv.decode_lease_status(result)
             answer.TTL = int(status.remaining)
             answer.grantedTTL = round(status.ttl)
             answer.keys.extend(status.keys)
             following = status.next if request.keys else None
-        answer.header.CopyFrom(await self._header())
+        answer.header.CopyFrom(await self._gateway.current_header())
         return answer
 
     async def leases(self, _: Empty) -> LeaseLeasesResponse:
@@ -110,7 +110,7 @@ class LeaseService:
             page = kv.decode_leases(await self._gateway.call(kv.encode_leases(following)))
             found += zip(page.expires_ns, page.leases, strict=True)
             following = page.next
-        answer = LeaseLeasesResponse(header=await self._header())
+        answer = LeaseLeasesResponse(header=await self._gateway.current_header())
         for _expires_ns, lease in sorted(found):
             added(answer.leases).ID = lease
         return answer
@@ -128,9 +128,6 @@ class LeaseService:
         """Return a header, with the last known revision if reading the current one has to wait behind other calls."""
         try:
             async with asyncio.timeout(_REVISION_S):
-                return await self._header()
+                return await self._gateway.current_header()
         except (Overloaded, TimeoutError):
             return self._gateway.header(self._gateway.latest_revision)
-
-    async def _header(self) -> ResponseHeader:
-        return self._gateway.header((await self._gateway.status()).revision)

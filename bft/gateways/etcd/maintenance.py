@@ -5,7 +5,6 @@ from typing import Final
 from zlib import crc32
 
 from bft import kv
-from bft.gateways.etcd.descriptors import added
 from bft.gateways.etcd.errors import AUTH_OFF, NO_DEFRAGMENTATION, NO_ROOT, ONLY_NOSPACE
 from bft.gateways.etcd.gateway import RAFT_TERM, Gateway, member_id
 from bft.gateways.etcd.messages import (
@@ -19,6 +18,7 @@ from bft.gateways.etcd.messages import (
     HashKVRequest,
     HashKVResponse,
     HeaderOnly,
+    Member,
     MemberListResponse,
     StatusResponse,
 )
@@ -32,14 +32,11 @@ class MaintenanceService:
 
     def __init__(self, gateway: Gateway, members: Iterable[str] = ()) -> None:
         """Create the service.  `members` lists the URLs of the other gateways, and may include this gateway's own."""
+        self.probe: Final = gateway.probe
         self._gateway = gateway
         self._members = sorted({gateway.address, *members})
 
     # --- Maintenance --------------------------------------------------------------------------------------------------
-
-    async def probe(self, _: Empty) -> None:
-        """Return once the cluster has responded."""
-        await self._gateway.probe()
 
     async def status(self, _: Empty) -> StatusResponse:
         """Return the store's size and revision."""
@@ -108,14 +105,11 @@ class MaintenanceService:
 
     async def member_list(self, _: Empty) -> MemberListResponse:
         """List the gateways, because some clients replace their endpoints with this list."""
-        answer = MemberListResponse(header=self._gateway.header(0))
-        for url in self._members:
-            member = added(answer.members)
-            member.ID = member_id(self._gateway.name, url)
-            member.name = f"{self._gateway.name}-{member.ID:x}"
-            member.peerURLs.append(url)
-            member.clientURLs.append(url)
-        return answer
+        return MemberListResponse(header=self._gateway.header(0), members=[self._member(url) for url in self._members])
+
+    def _member(self, url: str) -> Member:
+        number = member_id(self._gateway.name, url)
+        return Member(ID=number, name=f"{self._gateway.name}-{number:x}", peerURLs=[url], clientURLs=[url])
 
     # --- Auth: clients are identified by certificates, and there are no passwords -------------------------------------
 
@@ -129,8 +123,8 @@ class MaintenanceService:
 
     async def auth_status(self, _: Empty) -> AuthStatusResponse:
         """Report that authentication is disabled and that its settings are at their first revision."""
-        return AuthStatusResponse(header=self._gateway.header((await self._gateway.status()).revision), authRevision=1)
+        return AuthStatusResponse(header=await self._gateway.current_header(), authRevision=1)
 
     async def no_auth(self, _: Empty) -> HeaderOnly:
         """Return an empty response, because there are no users or roles and authentication is disabled."""
-        return HeaderOnly(header=self._gateway.header((await self._gateway.status()).revision))
+        return HeaderOnly(header=await self._gateway.current_header())

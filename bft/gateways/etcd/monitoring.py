@@ -52,7 +52,7 @@ class Monitoring:
         """Report the cluster's health or, with `serializable=true` as in a liveness probe, only the gateway's."""
         reasons: list[str] = []
 
-        async def read_alarms(_: Empty) -> None:
+        async def read_alarms() -> None:
             names = [AlarmType(member.alarm).name for member in (await self._maintenance.alarm(AlarmRequest())).alarms]
             reasons.extend(f"ALARM {name}" for name in names if name not in query.get("exclude", []))
 
@@ -78,8 +78,8 @@ class Monitoring:
     async def _metrics(self, _: Query) -> Page:
         statuses: list[StatusResponse] = []
 
-        async def read_status(request: Empty) -> None:
-            statuses.append(await self._maintenance.status(request))
+        async def read_status() -> None:
+            statuses.append(await self._maintenance.status(Empty()))
 
         has_leader = await obstacle(read_status) is None
         registry = CollectorRegistry()

@@ -16,11 +16,11 @@ def _quick_probes(monkeypatch):
     monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
 
 
-async def for_ever(_):
+async def for_ever(*_):
     await asyncio.Future()
 
 
-async def without_quorum(_):
+async def without_quorum():
     raise NoQuorum("no replica answers")
 
 
@@ -46,7 +46,7 @@ async def test_losing_the_cluster_ends_only_streams_that_require_a_leader(probe)
 async def test_streams_share_one_health_probe_and_stay_open_while_the_cluster_responds(error):
     probes: asyncio.Queue[None] = asyncio.Queue()
 
-    async def probe(_):
+    async def probe():
         probes.put_nowait(None)
         if error is not None:
             raise error

@@ -7,37 +7,23 @@ from bft.protocol.values.schema import Schema
 from bft.service.calls import Method
 from bft.service.table_queries import GET, LIST, PAGE
 
-_STRING: Final[Schema] = {"type": "string"}
-_STRINGS: Final[Schema] = {"type": "array", "items": _STRING}
+STRING: Final[Schema] = {"type": "string"}
+NULL: Final[Schema] = {"type": "null"}
+
+
+def record(title: str, **properties: Schema) -> Schema:
+    """Return the schema of a record whose fields are all required."""
+    return {"type": "object", "title": title, "properties": properties, "required": list(properties)}
+
+
+_STRINGS: Final[Schema] = {"type": "array", "items": STRING}
 _INTEGER: Final[Schema] = {"type": "integer"}
-_NULL: Final[Schema] = {"type": "null"}
 _ANY: Final[Schema] = {}  # the document is public, so it does not describe the service's tables
-_INFO_FIELDS: Final = {
-    "name": _STRING,
-    "key_types": _STRINGS,
-    "row_schema": _ANY,
-    "indexes": _STRINGS,
-    "rows": _INTEGER,
-    "set_aside": _INTEGER,
-}
-_INFO: Final[Schema] = {
-    "type": "object",
-    "title": "TableInfo",
-    "properties": _INFO_FIELDS,
-    "required": list(_INFO_FIELDS),
-}
-_ROW: Final[Schema] = {
-    "type": "object",
-    "title": "TableRow",
-    "properties": {"key": _ANY, "row": _ANY, "unconverted": {"type": "boolean"}},
-    "required": ["key", "row"],
-}
-_PAGE: Final[Schema] = {
-    "type": "object",
-    "title": "TablePage",
-    "properties": {"items": {"type": "array", "items": _ROW}, "cursor": {"anyOf": [_STRING, _NULL]}},
-    "required": ["items", "cursor"],
-}
+_INFO: Final = record(
+    "TableInfo", name=STRING, key_types=_STRINGS, row_schema=_ANY, indexes=_STRINGS, rows=_INTEGER, set_aside=_INTEGER
+)
+_ROW: Final = record("TableRow", key=_ANY, row=_ANY, unconverted={"type": "boolean"}) | {"required": ["key", "row"]}
+_PAGE: Final = record("TablePage", items={"type": "array", "items": _ROW}, cursor={"anyOf": [STRING, NULL]})
 
 
 def _signature(method: Method, result: Schema, summary: str) -> Signature:
@@ -51,7 +37,7 @@ TABLES: Final = Interface(
     version=1,
     operations={
         LIST.name: _signature(LIST, {"type": "array", "items": _INFO}, "List the tables that the caller may read."),
-        GET.name: _signature(GET, {"anyOf": [_ROW, _NULL]}, "Get the row whose key has these parts, or null."),
+        GET.name: _signature(GET, {"anyOf": [_ROW, NULL]}, "Get the row whose key has these parts, or null."),
         PAGE.name: _signature(PAGE, _PAGE, "Get one page of a table or an index."),
     },
 )

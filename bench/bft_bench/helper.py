@@ -11,7 +11,7 @@ import stat
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from pathlib import Path
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
 
@@ -40,27 +40,25 @@ class ProcessFailed(BftError):
 class Helper:
     """The parent's handle to a running helper process."""
 
-    def __init__(self, process: asyncio.subprocess.Process, commands: asyncio.StreamWriter) -> None:
+    def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
-        self._commands = commands
+        self._commands = cast("asyncio.StreamWriter", process.stdin)
+        self._answers = cast("asyncio.StreamReader", process.stdout)
         self.pid: Final = process.pid
 
     async def ask(self, command: object) -> Any:
         """Send a command and return the helper's response.  Raises ProcessFailed if the helper exits instead."""
         self._commands.write(msgspec.json.encode(command, enc_hook=str) + b"\n")
-        return await self.receive()
+        return await self._receive()
 
     async def finish(self) -> Any:
         """Close the helper's input and return its final response.  Raises ProcessFailed if there is none."""
         self._commands.close()
-        return await self.receive()
+        return await self._receive()
 
-    async def receive(self) -> Any:
-        """Wait for the helper's next line and decode it.  Raises ProcessFailed if the helper exits instead."""
-        if self._process.stdout is not None:
-            line = await self._process.stdout.readline()
-            if line:
-                return json.loads(line)
+    async def _receive(self) -> Any:
+        if line := await self._answers.readline():
+            return json.loads(line)
         _, err = await self._process.communicate()
         raise ProcessFailed(err, self._process.returncode or 0)
 
@@ -97,16 +95,14 @@ async def started(
         env=environment,
         start_new_session=True,  # Ctrl-C reaches only the run, which then ends the helpers
     )
-    if process.stdin is None:
-        raise RuntimeError("the helper process was started without a pipe for its standard input")
     try:
-        yield Helper(process, process.stdin)
+        yield Helper(process)
     except BaseException:
         with contextlib.suppress(ProcessLookupError):
             process.kill()  # the helper may be in the middle of a long task
         raise
     finally:
-        process.stdin.close()
+        cast("asyncio.StreamWriter", process.stdin).close()
         try:
             await asyncio.wait_for(process.communicate(), _END_S)
         except TimeoutError:

@@ -2,17 +2,17 @@
 
 import asyncio
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
 
-from bft.cli.options import PATH, Real, cluster_option, combined, require_linux
+from bft.cli.options import PATH, Real, cluster_option, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_crypto.extras import installation_advice
@@ -21,14 +21,12 @@ if TYPE_CHECKING:
     from bft_bench.options import BenchOptions
     from bft_bench.sweep import Point
 
-F = TypeVar("F", bound=Callable[..., Any])
 OUT_OPTION: Final = click.option(
     "--out", metavar="DIR", type=PATH, help="A new directory for the results.  [default: bench-results/TIME]"
 )
 JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 _REPLICAS_MIN: Final = 4
 _REPLICAS_MAX: Final = 16
-_REPLICAS: Final = click.IntRange(_REPLICAS_MIN, _REPLICAS_MAX)
 _P99_OPTION: Final = click.option(
     "--p99",
     "p99_ms",
@@ -43,128 +41,6 @@ class _Bundle(click.IntRange):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         return None if value == "auto" else super().convert(value, param, ctx)
-
-
-#: The options that describe a run.  `options_of` converts their values.
-_load_options = combined(
-    click.option(
-        "--system",
-        metavar="NAME",
-        default="pbft",
-        show_default=True,
-        help="The system to measure: pbft (this project), etcd, or your own module:Class.",
-    ),
-    click.option(
-        "--replicas",
-        "-n",
-        type=_REPLICAS,
-        default=4,
-        show_default=True,
-        help="Number of replicas. With --hosts, the default is one for each host.",
-    ),
-    click.option(
-        "--hosts",
-        metavar="A,B,...",
-        help="Run the replicas on these machines, through ssh and in temporary directories. The load comes from here.",
-    ),
-    cluster_option("Measure a cluster that is already running, locally or elsewhere.", metavar="DIR", envvar=None),
-    click.option("--clients", type=click.IntRange(1, 256), help="Number of sessions.  [default: 4, or --identities]"),
-    click.option(
-        "--identities",
-        type=click.IntRange(1, 256),
-        default=1,
-        show_default=True,
-        help="Number of client certificates to use, each for a different tenant.",
-    ),
-    click.option(
-        "--concurrency",
-        type=click.IntRange(1),
-        help="Operations in flight, divided among the clients. With --rate, only a limit.  "
-        "[default: 16 per client, times N of --bundle; with --rate, thousands]",
-    ),
-    click.option(
-        "--rate",
-        type=Real(1, 1_000_000),
-        help="Offer this many calls a second, at random times and regardless of the answers (an open loop).",
-    ),
-    click.option(
-        "--timeout",
-        "timeout_s",
-        type=Real(0.5, 600),
-        default=30.0,
-        show_default=True,
-        help="Seconds after which a call fails. The run also waits this long for its last calls.",
-    ),
-    click.option("--service", metavar="MODULE:CLASS", help="Replicate this service instead of the key-value store."),
-    click.option(
-        "--workload",
-        metavar="MODULE:FUNCTION",
-        default="bft_bench.workloads:uniform",
-        show_default=True,
-        help="An `async def function(caller)` that makes one call. That module also has `skewed` and `invoices`.",
-    ),
-    click.option(
-        "--protocol",
-        multiple=True,
-        metavar="KEY=VALUE",
-        help="A protocol setting, or an internal one such as batch_requests_max=16. May be repeated.",
-    ),
-    click.option(
-        "--bundle",
-        type=_Bundle(1, 1024),
-        metavar="auto|N",
-        default="auto",
-        show_default=True,
-        help="Number of operations per signed request. With auto, all waiting operations are bundled.",
-    ),
-    click.option(
-        "--value-size",
-        type=click.IntRange(16, 1_000_000),
-        default=100,
-        show_default=True,
-        help="Size of each value in bytes.",
-    ),
-    click.option(
-        "--reads", type=Real(0, 1), default=0.0, show_default=True, help="Fraction of the operations that are reads."
-    ),
-    click.option("--ordered-reads", is_flag=True, help="Order every read, as is done for a receipt."),
-    click.option("--keys", type=click.IntRange(1, 100_000), default=2000, show_default=True, help="Number of keys."),
-    click.option(
-        "--full-history",
-        "full_history_mib",
-        metavar="MIB",
-        type=click.IntRange(1, 1024),
-        help="Limit the history to this many MiB and fill it before the warm-up, so that each put also evicts an old "
-        "version.",
-    ),
-    click.option("--duration", type=Real(1, 600), default=10.0, show_default=True, help="Seconds to measure for."),
-    click.option(
-        "--warmup", type=Real(0, 600), default=2.0, show_default=True, help="Seconds of load before the measurement."
-    ),
-    click.option(
-        "--durability",
-        type=click.Choice(["fsync", "os", "memory"]),
-        default="fsync",
-        show_default=True,
-        help="How durably a replica stores a vote before sending it.",
-    ),
-    click.option(
-        "--behaviour",
-        "behaviours",
-        multiple=True,
-        metavar="N=NAME[@Ts[..Ts]]",
-        help="Make replica N misbehave, starting T seconds into the measurement and lasting until its end or until the "
-        "second T. N can also be `primary`, for the replica that leads at that moment. NAME is crash, freeze, or one "
-        "of the Byzantine behaviours that the manual lists.",
-    ),
-    click.option(
-        "--network",
-        metavar="PROFILE",
-        help="Emulate a network for the servers and clients: lan, wan, ms=20 or ms=20,mbit=50. "
-        "All connections of a server share its outgoing bandwidth.",
-    ),
-    click.option("--disk", metavar="ms=N", help="Add N ms to each disk sync of a replica or etcd member."),
-)
 
 
 def options_of(
@@ -294,7 +170,123 @@ def bench() -> None:
         "bft bench run --cluster mycluster",
     )
 )
-@_load_options
+@click.option(
+    "--system",
+    metavar="NAME",
+    default="pbft",
+    show_default=True,
+    help="The system to measure: pbft (this project), etcd, or your own module:Class.",
+)
+@click.option(
+    "--replicas",
+    "-n",
+    type=click.IntRange(_REPLICAS_MIN, _REPLICAS_MAX),
+    default=4,
+    show_default=True,
+    help="Number of replicas. With --hosts, the default is one for each host.",
+)
+@click.option(
+    "--hosts",
+    metavar="A,B,...",
+    help="Run the replicas on these machines, through ssh and in temporary directories. The load comes from here.",
+)
+@cluster_option("Measure a cluster that is already running, locally or elsewhere.", metavar="DIR", envvar=None)
+@click.option("--clients", type=click.IntRange(1, 256), help="Number of sessions.  [default: 4, or --identities]")
+@click.option(
+    "--identities",
+    type=click.IntRange(1, 256),
+    default=1,
+    show_default=True,
+    help="Number of client certificates to use, each for a different tenant.",
+)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1),
+    help="Operations in flight, divided among the clients. With --rate, only a limit.  "
+    "[default: 16 per client, times N of --bundle; with --rate, thousands]",
+)
+@click.option(
+    "--rate",
+    type=Real(1, 1_000_000),
+    help="Offer this many calls a second, at random times and regardless of the answers (an open loop).",
+)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=Real(0.5, 600),
+    default=30.0,
+    show_default=True,
+    help="Seconds after which a call fails. The run also waits this long for its last calls.",
+)
+@click.option("--service", metavar="MODULE:CLASS", help="Replicate this service instead of the key-value store.")
+@click.option(
+    "--workload",
+    metavar="MODULE:FUNCTION",
+    default="bft_bench.workloads:uniform",
+    show_default=True,
+    help="An `async def function(caller)` that makes one call. That module also has `skewed` and `invoices`.",
+)
+@click.option(
+    "--protocol",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="A protocol setting, or an internal one such as batch_requests_max=16. May be repeated.",
+)
+@click.option(
+    "--bundle",
+    type=_Bundle(1, 1024),
+    metavar="auto|N",
+    default="auto",
+    show_default=True,
+    help="Number of operations per signed request. With auto, all waiting operations are bundled.",
+)
+@click.option(
+    "--value-size",
+    type=click.IntRange(16, 1_000_000),
+    default=100,
+    show_default=True,
+    help="Size of each value in bytes.",
+)
+@click.option(
+    "--reads", type=Real(0, 1), default=0.0, show_default=True, help="Fraction of the operations that are reads."
+)
+@click.option("--ordered-reads", is_flag=True, help="Order every read, as is done for a receipt.")
+@click.option("--keys", type=click.IntRange(1, 100_000), default=2000, show_default=True, help="Number of keys.")
+@click.option(
+    "--full-history",
+    "full_history_mib",
+    metavar="MIB",
+    type=click.IntRange(1, 1024),
+    help="Limit the history to this many MiB and fill it before the warm-up, so that each put also evicts an old "
+    "version.",
+)
+@click.option("--duration", type=Real(1, 600), default=10.0, show_default=True, help="Seconds to measure for.")
+@click.option(
+    "--warmup", type=Real(0, 600), default=2.0, show_default=True, help="Seconds of load before the measurement."
+)
+@click.option(
+    "--durability",
+    type=click.Choice(["fsync", "os", "memory"]),
+    default="fsync",
+    show_default=True,
+    help="How durably a replica stores a vote before sending it.",
+)
+@click.option(
+    "--behaviour",
+    "behaviours",
+    multiple=True,
+    metavar="N=NAME[@Ts[..Ts]]",
+    help="Make replica N misbehave, starting T seconds into the measurement and lasting until its end or until the "
+    "second T. N can also be `primary`, for the replica that leads at that moment. NAME is crash, freeze, or one "
+    "of the Byzantine behaviours that the manual lists.",
+)
+@click.option(
+    "--network",
+    metavar="PROFILE",
+    help="Emulate a network for the servers and clients: lan, wan, ms=20 or ms=20,mbit=50. "
+    "All connections of a server share its outgoing bandwidth.",
+)
+@click.option("--disk", metavar="ms=N", help="Add N ms to each disk sync of a replica or etcd member.")
 @click.option(
     "--vary",
     "varied",

@@ -8,11 +8,11 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from msgspec import Struct
 
-from bft.errors import ConfigurationError, VerificationFailed
+from bft.errors import VerificationFailed
 from bft_bench import machine
 from bft_bench.documents import Machine
 from bft_bench.figures.usage import ResourceUse
@@ -69,16 +69,13 @@ class Scale(Struct, kw_only=True):
 
 
 async def measure(systems: Sequence[str], options: ScaleOptions, step: Step) -> Scale:
-    """Measure each system in sequence.  Raises BftError or OSError."""
+    """Measure some of the `SYSTEMS` in sequence.  Raises BftError or OSError."""
     figures = {}
     for name in systems:
         step(f"starting {name}")
         with workplace() as scratch:
-            system = find(name)(scratch / "system", store_bytes=options.keys * (options.value_size + _KEY_BYTES))
-            if not isinstance(system, ManagedSystem):
-                raise ConfigurationError(
-                    f"--system {name} does not support `bft bench scale`: it is not a ManagedSystem"
-                )
+            kind = cast("type[ManagedSystem]", find(name))
+            system = kind(scratch / "system", store_bytes=options.keys * (options.value_size + _KEY_BYTES))
             system.directory.mkdir()
             async with system.running_at_scale() as session:
                 figures[name] = await _measure(system, session, options, scratch, step)

@@ -45,9 +45,9 @@ from bft_crypto.keys import PrivateKey
 
 _SERVER_CA_FILE: Final = "server-ca.crt"  # the CA that clients trust
 _MEMBERS: Final = 3
+_VICTIM: Final = 1  # counted from the leader
 _APART: Final = 100
 _START_S: Final = 120.0
-_START_POLL_S: Final = 0.05
 _QUOTA_BYTES_MIN: Final = 2 << 30
 _SNAPSHOT_COUNT: Final = 200  # at scale; by default a member keeps 100,000 entries of its log in memory
 
@@ -76,26 +76,27 @@ class _EtcdApiSystem(System):
         try:
             for command in commands:
                 servers.append(await self._start(command))  # noqa: PERF401 (each has to be killed if the next fails)
-            await self._until_it_answers()
+            await self._until_it_answers(0, _START_S)
             yield
         finally:
             for server in servers:
                 with contextlib.suppress(ProcessLookupError):
-                    server.send_signal(signal.SIGKILL)
+                    server.kill()
                 await server.wait()
 
-    async def _until_it_answers(self) -> None:
-        deadline = time.monotonic() + _START_S
+    async def _until_it_answers(self, client: int, limit_s: float) -> None:
+        """Wait until a client gets a response.  Raises EnvironmentFailure if that takes too long, or a server exits."""
+        deadline = time.monotonic() + limit_s
         while True:
             with contextlib.suppress(Timeout):
-                async with self.session(0) as session:  # a new channel has no backoff
+                async with self.session(client) as session:  # a new channel has no backoff
                     await session.get(b"bench")
                 return
             if time.monotonic() > deadline or any(server.returncode is not None for server in self._servers):
                 log = await asyncio.to_thread((self.directory / "server.log").read_text, errors="replace")
                 last_line = (log.splitlines() or ["no output"])[-1]
                 raise EnvironmentFailure(f"could not start the system under test: {last_line}")
-            await asyncio.sleep(_START_POLL_S)
+            await asyncio.sleep(POLL_S)
 
 
 class EtcdSystem(_EtcdApiSystem, ManagedSystem):
@@ -105,7 +106,6 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     Faults and clients number the members from the leader, which is 0 like the first primary.
     """
 
-    _is_at_scale = False
     _is_wiped = False  # whether the victim has lost its files
 
     @classmethod
@@ -119,8 +119,8 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         """Start three members.  Raises BftError."""
         if shutil.which("etcd") is None:
             raise EnvironmentFailure("etcd is not installed; run `apt install etcd-server`")
-        base = free_base_port(_MEMBERS, kinds=2, apart=_APART)
-        self._write_files(base)
+        base = self._base_port = free_base_port(_MEMBERS, kinds=2, apart=_APART)
+        self._write_files()
         async with contextlib.AsyncExitStack() as stack:
             if self.options.network is not None:
                 # All peers dial the one address that a member advertises, and it sends on those connections.
@@ -163,7 +163,6 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     async def running_at_scale(self) -> AsyncIterator["GrpcSession"]:
         if shutil.which("etcdctl") is None:
             raise EnvironmentFailure("etcdctl is not installed; run `apt install etcd-client`")
-        self._is_at_scale = True
         async with self.running(), self.session(0) as session:
             yield session
 
@@ -174,8 +173,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     async def kill_victim(self, *, wipe: bool) -> None:
         victim = self._victim
         member_id = (await self._status(victim))["header"]["member_id"]
-        self._servers[victim].kill()
-        await self._servers[victim].wait()
+        await self.begin(Fault(_VICTIM, CRASH))
         self._is_wiped = wipe
         if wipe:  # etcd does not let a member rejoin after it has lost its data
             await asyncio.to_thread(shutil.rmtree, self.victim_directory)
@@ -185,13 +183,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     async def bring_back_victim(self) -> None:
         joining = ["--initial-cluster-state=existing"] if self._is_wiped else []
         self._servers[self._victim] = await self._start([*self._command(self._victim), *joining])
-        async with asyncio.timeout(WAIT_MAX_S):
-            while True:
-                with contextlib.suppress(Timeout):
-                    async with self._session_at(self._victim) as session:  # a new channel has no backoff
-                        await session.get(b"bench")
-                    return
-                await asyncio.sleep(POLL_S)
+        await self._until_it_answers(_VICTIM, WAIT_MAX_S)
 
     def actual_options(self, given: RecordedOptions, statuses: Sequence[Status]) -> RecordedOptions:
         return structs.replace(given, replicas=_MEMBERS)
@@ -227,7 +219,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
     @property
     def _victim(self) -> int:
-        return self._member(1)
+        return self._member(_VICTIM)
 
     def _member(self, after_leader: int) -> int:
         return (self._leader + after_leader) % _MEMBERS
@@ -240,7 +232,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
                     return
         raise EnvironmentFailure("etcd lost its leader during startup; try again on a quieter machine")
 
-    def _write_files(self, base: int) -> None:
+    def _write_files(self) -> None:
         authority = CertificateAuthority.create(self.directory, "bench")
         key = PrivateKey.generate()
         key.save(self.directory / "peer.key")
@@ -250,11 +242,10 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
             (self.directory / f"{name}.key").write_bytes(private)
             (self.directory / f"{name}.crt").write_bytes(certificate)
         (self.directory / _SERVER_CA_FILE).write_bytes(authority.gateway_pem)
-        (self.directory / "port").write_text(str(base))
         (self.directory / "leader").write_text("0")  # until the first election is over
 
     def _client_url(self, member: int) -> str:
-        return f"https://127.0.0.1:{int((self.directory / 'port').read_text()) + member}"
+        return f"https://127.0.0.1:{self._base_port + member}"
 
     def _peer_url(self, member: int) -> str:
         """Return the URL that the member's peers dial."""
@@ -275,9 +266,8 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
             "initial-advertise-peer-urls": peers[number],
             "initial-cluster": ",".join(f"m{member}={peer}" for member, peer in enumerate(peers)),
         }
-        if self.store_bytes is not None:  # with space for old versions
-            options["quota-backend-bytes"] = max(_QUOTA_BYTES_MIN, 8 * self.store_bytes)
-        if self._is_at_scale:
+        if self.store_bytes is not None:  # at scale
+            options["quota-backend-bytes"] = max(_QUOTA_BYTES_MIN, 8 * self.store_bytes)  # with space for old versions
             options["snapshot-count"] = _SNAPSHOT_COUNT
         for kind, name in (("", "server"), ("peer-", "peer")):
             options[f"{kind}cert-file"] = self.directory / f"{name}.crt"
@@ -319,7 +309,7 @@ class GatewaySystem(_EtcdApiSystem):
     async def running(self) -> AsyncIterator[None]:
         """Start the replicas and a single gateway, because all clients are on the same machine."""
         slowed = BenchOptions(network=self.options.network, disk=self.options.disk)
-        self.cluster = PbftSystem(self.directory / "cluster", slowed, store_bytes=self.store_bytes)
+        self.cluster = PbftSystem(self.directory / "cluster", slowed)
         self.cluster.directory.mkdir()
         async with self.cluster.running():
             self.links = self.cluster.links

@@ -14,7 +14,6 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,7 +27,7 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.ops.status.observation import observe, open_present
 from deploy.demo.load import DemoLoad
-from deploy.demo.show import Show
+from deploy.demo.show import Findings, Show
 
 REPLICAS: Final = 4
 EQUIVOCATOR: Final = 0  # the primary of view 0
@@ -43,27 +42,6 @@ _DIGITS: Final = 32  # how much of a digest is printed
 
 class DemoFailed(Exception):
     """Raised when a step of the demo does not have the expected outcome.  `args[0]` describes what went wrong."""
-
-
-@dataclass(slots=True)
-class Findings:
-    """The observations of the demo, and whether each claim held."""
-
-    checks: list[tuple[str, bool]] = field(default_factory=list)
-    evidence: dict[str, Any] = field(default_factory=dict)
-    lies: dict[str, int] = field(default_factory=dict)  # by subject
-    executed: int = 0
-    checkpoint: int = 0
-    roots: dict[int, str] = field(default_factory=dict)
-    view_changes: int = 0
-    view: int = 0
-
-    def check(self, claim: str, holds: bool) -> None:  # noqa: FBT001 (the claim names it)
-        self.checks.append((claim, holds))
-
-    @property
-    def verdict(self) -> bool:
-        return bool(self.checks) and all(holds for _, holds in self.checks)
 
 
 class DemoCluster:
@@ -217,7 +195,6 @@ async def _evidence(cluster: DemoCluster, show: Show, found: Findings) -> None:
     file = proofs / f"replica-{EQUIVOCATOR}.evidence"
     public = cluster.directory / "cluster.toml"
     verified = json.loads(await cluster.bft("evidence", "verify", file, "--cluster", public, "--json"))
-    found.evidence = verified
     found.check("its evidence verifies offline", verified["valid"] and verified["accused"] == EQUIVOCATOR)
     show.step("evidence, verified offline with the public keys alone:")
     show.line(f"replica {verified['accused']} signed two {verified['statements']}s for view {verified['view']}, "
@@ -235,7 +212,7 @@ async def _settled(cluster: DemoCluster, show: Show, found: Findings) -> None:
     show.step("comparing the states of the correct replicas")
     deadline = time.monotonic() + _SETTLE_S
     while True:
-        replicas = [(await cluster.status())[i] for i in CORRECT]
+        replicas = [each for each in await cluster.status() if each["id"] in CORRECT]
         stands = {(r["last_executed"], r["state_root"], r["stable_checkpoint"], r["stable_root"]) for r in replicas}
         equal = len(stands) == 1
         if equal or time.monotonic() > deadline:

@@ -3,7 +3,8 @@
 import asyncio
 import time
 from collections.abc import Mapping
-from typing import Any, Final, Protocol
+from dataclasses import dataclass, field
+from typing import Final
 
 from rich import box
 from rich.console import Console
@@ -16,20 +17,24 @@ _REFRESH_S: Final = 0.25
 _PLAIN_EVERY_S: Final = 2.0
 
 
-class DemoResult(Protocol):
-    """The content of the final table."""
+@dataclass(slots=True)
+class Findings:
+    """The observations of the demo, and whether each claim held."""
 
-    checks: list[tuple[str, bool]]
-    evidence: dict[str, Any]
-    lies: dict[str, int]
-    executed: int
-    checkpoint: int
-    roots: dict[int, str]
-    view: int
-    view_changes: int
+    checks: list[tuple[str, bool]] = field(default_factory=list)
+    lies: dict[str, int] = field(default_factory=dict)  # by subject
+    executed: int = 0
+    checkpoint: int = 0
+    roots: dict[int, str] = field(default_factory=dict)
+    view_changes: int = 0
+    view: int = 0
+
+    def check(self, claim: str, holds: bool) -> None:  # noqa: FBT001 (the claim names it)
+        self.checks.append((claim, holds))
 
     @property
-    def verdict(self) -> bool: ...
+    def verdict(self) -> bool:
+        return bool(self.checks) and all(holds for _, holds in self.checks)
 
 
 class Show:
@@ -79,7 +84,7 @@ class Show:
             await asyncio.sleep(min(_PLAIN_EVERY_S, left))
             self.line(_summary(load))
 
-    def result(self, load: DemoLoad, outcome: DemoResult) -> None:
+    def result(self, load: DemoLoad, outcome: Findings) -> None:
         """Print the measurements, the outcome of each check, and the verdict."""
         numbers = Table(box=box.SIMPLE_HEAD, pad_edge=False)
         for heading in ("phase", "seconds", "operations", "ops/s", "p50", "p99", "longest"):
@@ -101,7 +106,7 @@ class Show:
 _PHASES: Final = {"before": "nobody lies", "attack": "lying primary, view change", "after": "lying backup"}
 
 
-def _facts(load: DemoLoad, outcome: DemoResult) -> Mapping[str, str]:
+def _facts(load: DemoLoad, outcome: Findings) -> Mapping[str, str]:
     roots = sorted(set(outcome.roots.values()))
     return {
         "operations": f"{load.operations:,}",

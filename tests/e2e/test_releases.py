@@ -20,6 +20,7 @@ from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
 from bft.replica.storage.first_start import Marker
+from bft.replica.storage.release_note import ReleaseNote
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, Found, ShopCode, call
 from tests.helpers.releases import code_digest
@@ -201,7 +202,8 @@ def test_an_override_fixes_a_crash_and_is_reported_until_it_is_approved(
     assert "the members approved it afterwards" in audited(shop, tmp_path)
     shown = shop.bft("journal", "show", tmp_path / "archive", "--cluster", shop.directory)
     assert set(re.findall(rf"replica (\d) .* executes with the release {code_digest(SERVICE)}", shown)) == set("0123")
-    assert not json.loads((shop.replica(0) / "data" / "release.json").read_text())["override"]
+    note = ReleaseNote.read(shop.replica(0) / "data")
+    assert note.instead_of(note.in_force) == note.in_force
 
 
 @pytest.mark.slow

@@ -254,7 +254,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     ),
     CatalogueEntry(
         name="delay",
-        make=lambda ms=300: network.Delay(ms * MS),
+        make=lambda ms=300: network.Delay(lambda _: ms * MS),
         role=MeasuredRole.PRIMARY,
         does="delays every message by `ms` milliseconds",
         view_max=1,

@@ -36,6 +36,7 @@ from bft.protocol.quorum import Quorums
 from bft.sim.behaviours.base import MS, Behaviour, own_statement, receivers, send_each
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.behaviours.primary import other_proposal, own_proposal
 from bft.sim.behaviours.view_change import wrong
 
 _LOOK_EVERY_NS = 10 * MS
@@ -82,8 +83,8 @@ class ForkTogether(Behaviour):
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         message = effect.message
         conspiracy = _conspiracy(context)
-        if isinstance(message, Proposal) and message.header.message.replica == context.id and message.batch.requests:
-            return self._tell_both(message, context)
+        if proposal := own_proposal(effect, context):
+            return self._tell_both(proposal, context)
         vote = own_statement(message, context, Prepare) or own_statement(message, context, Commit)
         # The core notices the attack, but must not send evidence or leave the view in which it just committed.
         incriminates = isinstance(message, Evidence) or own_statement(message, context, ViewChange) is not None
@@ -91,9 +92,7 @@ class ForkTogether(Behaviour):
         return () if silent else (effect,)
 
     def _tell_both(self, proposal: Proposal, context: BehaviourContext) -> list[Effect]:
-        header = proposal.header.message
-        batch = Batch(proposal.batch.time_ns + 1, proposal.batch.requests)
-        other = Proposal(context.signer.sign(replace(header, digest=batch.digest)), batch)
+        other = other_proposal(proposal, Batch(proposal.batch.time_ns + 1, proposal.batch.requests), context)
         _conspiracy(context).tell(proposal, other)
         colluders: list[Effect] = [Send(r, proposal) for r in _conspiracy(context).replicas if r != context.id]
         first, second = _victims(context)
@@ -224,8 +223,7 @@ class Launder(Behaviour):
         if not isinstance(message, Proposal) or message.header.message.replica != context.id:
             return (effect,)
         batch = Batch(message.batch.time_ns, (*message.batch.requests, forged[-1]))
-        header = context.signer.sign(replace(message.header.message, digest=batch.digest))
-        return (replace(effect, message=Proposal(header, batch)),)
+        return (replace(effect, message=other_proposal(message, batch, context)),)
 
 
 def _votes(header: Header, context: BehaviourContext) -> list[Authenticated[Prepare] | Authenticated[Commit]]:

@@ -158,46 +158,28 @@ class OnSignal(Conditional):
         return self._pulled
 
 
-class OnlyTo(Behaviour):
+class OnlyTo(Together):
     """Applies the inner behaviour only to messages for the target replicas, and optionally to replies to clients."""
 
     def __init__(self, targets: Targets, inner: Behaviour, *, clients: bool = False) -> None:
+        super().__init__(inner)
         self._targets = targets
         self._clients = clients
-        self._inner = inner
-        self.hides_evidence = inner.hides_evidence
-
-    @property
-    def wake_ns(self) -> int | None:  # type: ignore[override]  # computed here, a plain field elsewhere
-        return self._inner.wake_ns
-
-    def pull(self) -> None:
-        pull_trigger(self._inner)
-
-    def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
-        return self._inner.hear(event, context)
-
-    def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
-        return self._inner.propose(batch, context)
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
         targets = self._targets(context)
-        transformed = [part for effect in self._inner.transform(effects, context) for part in _apart(effect, context)]
+        transformed = [part for effect in super().transform(effects, context) for part in _apart(effect, context)]
         honest = [part for effect in effects for part in _apart(effect, context)]
-        return [effect for effect in transformed if self._is_for(effect, targets, otherwise=True)] + [
-            effect for effect in honest if not self._is_for(effect, targets, otherwise=True)
-        ]
+        lies = [effect for effect in transformed if self._applies_to(effect, targets)]
+        return lies + [effect for effect in honest if not self._applies_to(effect, targets)]
 
-    def _is_for(self, effect: Effect, targets: list[ReplicaId], *, otherwise: bool) -> bool:
+    def _applies_to(self, effect: Effect, targets: list[ReplicaId]) -> bool:
         if isinstance(effect, Send):
             return effect.to in targets
-        return self._clients if isinstance(effect, SendReply) else otherwise
-
-    def held(self) -> Iterable[Effect | Event]:
-        return self._inner.held()
+        return self._clients if isinstance(effect, SendReply) else True
 
     def answer(self, operation: bytes, result: bytes) -> bytes:
-        return self._inner.answer(operation, result) if self._clients else result
+        return super().answer(operation, result) if self._clients else result
 
 
 def _apart(effect: Effect, context: BehaviourContext) -> list[Effect]:
@@ -208,5 +190,5 @@ def _apart(effect: Effect, context: BehaviourContext) -> list[Effect]:
 
 def pull_trigger(behaviour: Behaviour) -> None:
     """Toggle every part of the behaviour that waits for a signal."""
-    if isinstance(behaviour, Together | Conditional | OnlyTo):
+    if isinstance(behaviour, Together | Conditional):
         behaviour.pull()

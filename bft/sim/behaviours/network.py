@@ -34,9 +34,9 @@ class DropTo(Behaviour):
 
 
 class Delay(Behaviour):
-    """Delays every outgoing message by `delay_ns` nanoseconds."""
+    """Delays every outgoing message by the number of nanoseconds that `delay_ns` returns."""
 
-    def __init__(self, delay_ns: int) -> None:
+    def __init__(self, delay_ns: Callable[[BehaviourContext], int]) -> None:
         self._delay_ns = delay_ns
         self._held: deque[tuple[int, Effect]] = deque()
 
@@ -47,16 +47,13 @@ class Delay(Behaviour):
         """Return whether `effect` should be delayed."""
         return isinstance(effect, Send | Broadcast | SendReply)
 
-    def delay_ns(self, context: BehaviourContext) -> int:
-        return self._delay_ns
-
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
         out: list[Effect] = []
         while self._held and self._held[0][0] <= context.now_ns:
             out.append(self._held.popleft()[1])
         for effect in effects:
             if self.delays(effect):
-                self._held.append((context.now_ns + self.delay_ns(context), effect))
+                self._held.append((context.now_ns + self._delay_ns(context), effect))
             else:
                 out.append(effect)
         self.wake_ns = self._held[0][0] if self._held else None

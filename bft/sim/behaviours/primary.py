@@ -73,14 +73,10 @@ class SlowPrimary(Delay):
     """Delays each proposal by a percentage of the request timeout, staying just fast enough to remain primary."""
 
     def __init__(self, percent: int) -> None:
-        super().__init__(0)
-        self._percent = percent
+        super().__init__(lambda context: context.parameters.request_timeout_ns * percent // 100)
 
     def delays(self, effect: Effect) -> bool:
         return isinstance(effect, Send | Broadcast) and isinstance(effect.message, Proposal)
-
-    def delay_ns(self, context: BehaviourContext) -> int:
-        return context.parameters.request_timeout_ns * self._percent // 100
 
 
 class OtherSeqs(Behaviour):

@@ -71,14 +71,10 @@ class DrippedTransfer(Delay):
     """Responds to a fetch with one item at a time, each just before the transfer would time out."""
 
     def __init__(self, percent: int) -> None:
-        super().__init__(0)
-        self._percent = percent
+        super().__init__(lambda context: context.parameters.transfer_timeout_ns * percent // 100)
 
     def delays(self, effect: Effect) -> bool:
         return isinstance(effect, Send) and isinstance(effect.message, Batches | Bodies | StateChunk)
-
-    def delay_ns(self, context: BehaviourContext) -> int:
-        return context.parameters.transfer_timeout_ns * self._percent // 100
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
         return super().transform([_dripped(effect) for effect in effects], context)

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from enum import Enum, auto
-from typing import Any
 
-from bft.consensus.effects import CatchingUp, EvidenceFound, Rejected, ViewChangeStarted
 from bft.consensus.events import ClientRequest, Event, Received
 from bft.consensus.replica import Replica
-from bft.protocol.messages import Authenticated
+from bft.sim.signatures.symbolic import unwrapped
 
 
 class Occasion(Enum):
@@ -65,10 +63,7 @@ class Coverage:
         """Count one step of a correct replica."""
         if event is None:
             return
-        kind: type = type(event)
-        if isinstance(event, Received):
-            message = event.message
-            kind = type(message.message) if isinstance(message, Authenticated) else type(message)
+        kind = type(unwrapped(event.message) if isinstance(event, Received) else event)
         if not core.active:
             phase = "changing"
         elif core.view == 0:
@@ -76,10 +71,6 @@ class Coverage:
         else:
             phase = "later view"
         self._steps[phase, kind, active_faults] += 1
-
-    def on_effect(self, effect: Rejected | ViewChangeStarted | EvidenceFound | CatchingUp) -> None:
-        """Count an unusual effect."""
-        self.note(_NAMED[type(effect)](effect))
 
     def note(self, what: str) -> None:
         """Increment the bucket named `what`."""
@@ -95,14 +86,6 @@ class Coverage:
         return {**steps, **self._happened}
 
 
-_NAMED: dict[type, Callable[[Any], str]] = {
-    Rejected: lambda effect: f"rejected {effect.message_type}: {effect.reason}",
-    ViewChangeStarted: lambda effect: f"view change: {effect.cause}",
-    EvidenceFound: lambda effect: f"convicted by two {type(effect.evidence.first.message).__name__}s",
-    CatchingUp: lambda _: "state transfer",
-}
-
-
 def rare_last(found: Iterable[Iterable[str]]) -> tuple[int, int]:
     """Return the total number of buckets, and the number found only by the last tenth of the seeds.
 
@@ -111,4 +94,5 @@ def rare_last(found: Iterable[Iterable[str]]) -> tuple[int, int]:
     seeds = [set(buckets) for buckets in found]
     late = len(seeds) - max(1, len(seeds) // 10)
     before: set[str] = set().union(*seeds[:late])
-    return len(before.union(*seeds[late:])), len(before.union(*seeds[late:])) - len(before)
+    total = len(before.union(*seeds[late:]))
+    return total, total - len(before)

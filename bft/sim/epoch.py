@@ -28,12 +28,12 @@ from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.dialling import Dialling
 from bft.sim.machine.hosts import Carrier, Host
 from bft.sim.machine.network import FIRST_NEWCOMER, Address, SimulatedNetwork
-from bft.sim.machine.recording import Milestone, Recording, statement_in
+from bft.sim.machine.recording import Milestone, Recording
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
-from bft.sim.signatures.symbolic import Registry, Sealed
+from bft.sim.signatures.symbolic import Registry, Sealed, unwrapped
 
 
 class World(Protocol):
@@ -122,7 +122,7 @@ class Epoch(Carrier):
         elif to is None:
             recording.mark(host.address, Milestone.LIE, f"{kind} a batch, a read's answer or its own view")
         elif to == "core":
-            recording.mark(host.address, Milestone.LIE, f"{kind} an incoming {type(statement_in(message)).__name__}")
+            recording.mark(host.address, Milestone.LIE, f"{kind} an incoming {type(unwrapped(message)).__name__}")
         elif message.client in recording.clients:
             recording.on_lie(host.address, recording.clients[message.client], kind, message.reply)
 

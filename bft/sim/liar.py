@@ -70,7 +70,7 @@ from bft.sim.machine.hosts import Host
 from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import WALL_EPOCH_NS, Scheduler
-from bft.sim.signatures.symbolic import Registry, SymbolicSigner
+from bft.sim.signatures.symbolic import Registry, SymbolicSigner, unwrapped
 
 T = TypeVar("T")
 Header = Authenticated[PrePrepare]
@@ -119,7 +119,7 @@ class Liar:
 
     def see(self, sender: ReplicaId | None, message: Any) -> None:
         """Record a message from a replica, or a request from a client."""
-        inner = message.message if isinstance(message, Authenticated) else message
+        inner = unwrapped(message)
         self._seen[type(inner)].append(message)
         match inner:
             case Prepare(header=header):
@@ -598,7 +598,7 @@ class LiarsReplica(Behaviour):
         """Ignore one kind of message, such as a request for help, and let the liar answer some of the queries."""
         if not (self._liar.is_active and isinstance(event, Received)):
             return (event,)
-        kind = type(event.message.message if isinstance(event.message, Authenticated) else event.message)
+        kind: type = type(unwrapped(event.message))
         asker = self._liar.hosts[event.sender]
         if kind in _ANSWERS and asker.correct and context.random.random() < self._answered:
             self._liar.strike(context.random, [_ANSWERS[kind]], [asker], is_direct=False)

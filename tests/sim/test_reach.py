@@ -13,10 +13,10 @@ from bft.execution.governance.releases import subject_of
 from bft.protocol.messages import Complaint, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.replica.rounds.rounds import Rounds
-from bft.sim.checkers.rules.knowledge import unwrapped
 from bft.sim.liar import Liar
 from bft.sim.scheduler import MS
 from bft.sim.search.shrinking import attempt
+from bft.sim.signatures.symbolic import unwrapped
 from bft.sim.simulation import scenario, simulate
 from tests.sim.calm_runs import calm, first_failure
 

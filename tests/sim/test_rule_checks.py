@@ -45,10 +45,10 @@ from bft.replica.rounds.journal_signatures import JournalSignatures
 from bft.replica.rounds.outgoing import Outgoing
 from bft.sim.checkers.invariants import Checker
 from bft.sim.checkers.rules.base import Rules
-from bft.sim.checkers.rules.knowledge import unwrapped
 from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.scheduler import SECOND
 from bft.sim.search.shrinking import attempt
+from bft.sim.signatures.symbolic import unwrapped
 from tests.sim.calm_runs import calm
 
 pytestmark = pytest.mark.sim

@@ -14,8 +14,9 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 from bft.common.config.status import LieCounts, LieSubject
 from bft.consensus.effects import Broadcast, Effect, Send, SendReply
 from bft.consensus.events import ClientRequest, Event, Received
-from bft.protocol.messages import Authenticated, Checkpoint, Commit, Prepare, Proposal, ReplicaId
+from bft.protocol.messages import Checkpoint, Commit, Prepare, Proposal, ReplicaId
 from bft.sim.behaviours.base import Behaviour
+from bft.sim.signatures.symbolic import unwrapped
 
 LieKind: TypeAlias = Literal["altered", "delayed", "dropped", "invented"]
 Receiver: TypeAlias = ReplicaId | Literal["clients", "core"]
@@ -117,7 +118,7 @@ def _messages(items: Iterable[Effect | Event], peers: Sequence[ReplicaId]) -> Co
     found: Counter[tuple[_Stream, Any]] = Counter()
     for item in items:
         if isinstance(item, Send | Broadcast):
-            message_type = _type_of(item.message)
+            message_type = type(unwrapped(item.message))
             receivers = [item.to] if isinstance(item, Send) else peers
             for receiver in receivers:
                 found[_Stream(_SUBJECTS.get(message_type, "other"), receiver, message_type), item.message] += 1
@@ -125,9 +126,5 @@ def _messages(items: Iterable[Effect | Event], peers: Sequence[ReplicaId]) -> Co
             found[_Stream("replies", "clients", type(item.reply)), item] += 1
         elif isinstance(item, Received | ClientRequest):
             message = item.message if isinstance(item, Received) else item.request
-            found[_Stream("other", "core", _type_of(message)), message] += 1
+            found[_Stream("other", "core", type(unwrapped(message))), message] += 1
     return found
-
-
-def _type_of(message: object) -> type:
-    return type(message.message if isinstance(message, Authenticated) else message)

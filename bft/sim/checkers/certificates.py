@@ -23,6 +23,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.sim.checkers.acceptance import quorum_of
 from bft.sim.trace import describe
 
 
@@ -31,9 +32,7 @@ class Certificates:
 
     def __init__(self, parameters: Parameters, fail: Callable[[str], NoReturn]) -> None:
         self._parameters = parameters
-        n = parameters.n
-        f = (n - 1) // 3
-        self._quorum = (n + f + 1 + 1) // 2  # ceil((n + f + 1) / 2): any two share f + 1
+        self._quorum = quorum_of(parameters.n)
         self._fail = fail
         self.stable: set[Seq] = set()  # checkpoints that a quorum made stable
         self.roots: dict[Seq, Digest] = {}

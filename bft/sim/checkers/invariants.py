@@ -440,7 +440,7 @@ class Checker(HostObserver):
             self.on_occasion(Occasion.CATCH_UP, host)
 
     def _on_catching_up(self, host: Host, effect: CatchingUp) -> None:
-        self.coverage.on_effect(effect)
+        self.coverage.note("state transfer")
         self.on_occasion(Occasion.CATCH_UP, host)
 
     def _on_not_deterministic(self, host: Host, effect: DryRunDiffered) -> None:
@@ -588,7 +588,7 @@ class Checker(HostObserver):
         return (outcome.client, outcome.session, outcome.number), outcome.seq if may_recur else 0
 
     def _on_evidence(self, host: Host, effect: EvidenceFound) -> None:
-        self.coverage.on_effect(effect)
+        self.coverage.note(f"convicted by two {type(effect.evidence.first.message).__name__}s")
         self._check_evidence(host, effect.evidence)
 
     def _check_evidence(self, host: Host, evidence: Evidence) -> None:
@@ -600,11 +600,11 @@ class Checker(HostObserver):
             self._fail(f"replica {host.id} accused correct replica {evidence.accused}: {describe(evidence)}")
 
     def _on_rejected(self, host: Host, effect: Rejected) -> None:
-        self.coverage.on_effect(effect)
+        self.coverage.note(f"rejected {effect.message_type}: {effect.reason}")
         self.rejections[effect.reason] += 1
 
     def _on_view_change_started(self, host: Host, effect: ViewChangeStarted) -> None:
-        self.coverage.on_effect(effect)
+        self.coverage.note(f"view change: {effect.cause}")
         self.on_occasion(Occasion.VIEW_LEFT, host)
         self.view_changes += 1
         self.causes[effect.cause] += 1

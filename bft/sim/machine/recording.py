@@ -13,7 +13,7 @@ from bft.protocol.messages import Authenticated, ClientKey, Digest, Proposal, Re
 from bft.sim.behaviours.lie_counter import LieKind
 from bft.sim.machine.network import FIRST_CLIENT, Address, Call, Link
 from bft.sim.scheduler import Scheduler
-from bft.sim.signatures.symbolic import Sealed
+from bft.sim.signatures.symbolic import Sealed, unwrapped
 
 
 @dataclass(slots=True, eq=False)
@@ -86,7 +86,7 @@ class Recording:
         if isinstance(content, Proposal):
             for request in content.batch.requests:
                 self.seqs_of_request[request.digest].add(content.header.message.seq)
-        elif sender >= FIRST_CLIENT and isinstance(statement_in(content), Request):
+        elif sender >= FIRST_CLIENT and isinstance(unwrapped(content), Request):
             self.clients.setdefault(content.message.client, sender)
         messages = []
         parts = content.replies if isinstance(content, Replies) else (content,)
@@ -106,7 +106,7 @@ class Recording:
 
     def on_lie(self, sender: Address, receiver: Address, kind: LieKind, content: Any) -> None:
         """Record a lie before it is sent.  An altered or delayed message replaces one that seemed to be dropped."""
-        withheld = self._withheld[sender, receiver, type(statement_in(content))]
+        withheld = self._withheld[sender, receiver, type(unwrapped(content))]
         if kind == "dropped":
             withheld.append(Message(sender, receiver, content, self.scheduler.now_ns, kind))
             return
@@ -159,11 +159,6 @@ class Recording:
         if party in self._down:
             self._down.remove(party)
             self.mark(party, Milestone.START, "started again")
-
-
-def statement_in(content: Any) -> Any:
-    """Return a message without its signature."""
-    return content.message if isinstance(content, Authenticated) else content
 
 
 def identity(content: Any) -> object:

@@ -371,6 +371,11 @@ class SymbolicMemberKeys:
         return keys, Quorums.of(self._n).quorum if keys else 0
 
 
+def unwrapped(message: Any) -> Any:
+    """Return the statement inside a signed message, or an unsigned message unchanged."""
+    return message.message if type(message) is Authenticated else message
+
+
 def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:  # noqa: PLR0911 (one case a type)
     """Return the top-level signed statements contained in a peer message."""
     match message:

@@ -11,8 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from bft.protocol import messages as m
 from bft.sim.machine.network import FIRST_CLIENT, FIRST_NEWCOMER, Address
-from bft.sim.machine.recording import Mark, Message, Milestone, Recording, identity, statement_in
+from bft.sim.machine.recording import Mark, Message, Milestone, Recording, identity
 from bft.sim.options import SimOptions
+from bft.sim.signatures.symbolic import unwrapped
 from bft.sim.violation import Violation
 
 _LAST_DELAYS: Final = 4  # a run is shown for this many message delays after the last result
@@ -118,7 +119,7 @@ class Story:
     # --- names
 
     def topic(self, message: Message) -> Topic:
-        said = statement_in(message.content)
+        said = unwrapped(message.content)
         name = re.sub(r"(?<=.)(?=[A-Z])", "-", type(said).__name__).upper()
         match said:
             case m.Request():

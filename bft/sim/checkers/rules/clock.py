@@ -198,7 +198,7 @@ class ClockRules(Rules):
     def _note_lag(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
         known = self.known
         header = record.header.message
-        batch = record.proposal.batch if isinstance(record, fx.Accepted) else known.bodies.get(header.digest)
+        batch = known.batch_of(record)
         if batch is None or header.seq in known.accepted or known.executed < self._inherited_until:
             return
         if header.seq in known.reproposed or known.is_primary:

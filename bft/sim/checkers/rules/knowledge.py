@@ -8,15 +8,12 @@ from typing import Any, Final, TypeVar
 
 from bft.consensus import effects as fx
 from bft.consensus.events import Event, Received, Start, Tick, TransferLeadership
-from bft.protocol.messages import Authenticated, Batch, Digest, QueryStable, ReplicaId, Seq, Status, View
+from bft.protocol.messages import Batch, Digest, QueryStable, ReplicaId, Seq, Status, View
+from bft.sim.checkers.acceptance import quorum_of
 from bft.sim.machine.hosts import Host
+from bft.sim.signatures.symbolic import unwrapped
 
 M = TypeVar("M")
-
-
-def unwrapped(message: Any) -> Any:
-    """Return the statement inside a signed message, or an unsigned message unchanged."""
-    return message.message if type(message) is Authenticated else message
 
 
 def committed_in(record: fx.Record) -> tuple[Seq, Digest] | None:
@@ -58,7 +55,7 @@ class Knowledge:
         self.parameters: Final = host.parameters
         self.n: Final = host.parameters.n
         self.f: Final = (self.n - 1) // 3
-        self.quorum: Final = (self.n + self.f) // 2 + 1  # any two share f + 1 replicas
+        self.quorum: Final = quorum_of(self.n)
         self.peers: Final = [peer for peer in range(self.n) if peer != host.id]
         self.now_ns = self.started_ns = host.monotonic_ns()  # the first is the date of the latest step
         self.event: Event | None = None  # handled in the current step
@@ -167,6 +164,10 @@ class Knowledge:
             if type(effect) is fx.Broadcast or (type(effect) is fx.Send and effect.to == peer)
         ]
         return [message for message in sent if type(message) is kind]
+
+    def batch_of(self, record: fx.Accepted | fx.AcceptedAgain) -> Batch | None:
+        """Return the batch that a record accepts, or None if neither it nor an earlier record contains the body."""
+        return record.proposal.batch if type(record) is fx.Accepted else self.bodies.get(record.header.message.digest)
 
     def grant_for(self, peer: ReplicaId, query: QueryStable) -> Granted | None:
         """Return the grant that entitles `peer` to the help that it asks for, if there is one."""

@@ -15,7 +15,7 @@ from bft.sim.checkers.rules.checkpoints import CheckpointRules
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.evidence import EvidenceRules
 from bft.sim.checkers.rules.journal import JournalRules
-from bft.sim.checkers.rules.knowledge import Knowledge, unwrapped
+from bft.sim.checkers.rules.knowledge import Knowledge
 from bft.sim.checkers.rules.messages import MessageRules
 from bft.sim.checkers.rules.reads import ReadRules
 from bft.sim.checkers.rules.recovery import RecoveryRules
@@ -27,6 +27,7 @@ from bft.sim.checkers.rules.terms import TermRules
 from bft.sim.checkers.rules.views import DepartureRules, NewViewRules
 from bft.sim.checkers.rules.votes import VoteRules
 from bft.sim.machine.hosts import Host
+from bft.sim.signatures.symbolic import unwrapped
 
 
 class ProcessChecks:

@@ -122,7 +122,7 @@ class RequestRules(Rules):
     @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)
     def _note_proposal(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
         known = self.known
-        batch = record.proposal.batch if type(record) is fx.Accepted else known.bodies.get(record.header.message.digest)
+        batch = known.batch_of(record)
         if batch is not None and record.header.message.seq > known.executed:
             for request in batch.requests:
                 self._relayed_ns.setdefault(request.message.id, known.now_ns)
@@ -191,7 +191,7 @@ class ProposalRules(Rules):
         """A fresh batch has the relayed requests first, and none that is already in flight."""
         known = self.known
         header = record.header.message
-        batch = record.proposal.batch if type(record) is fx.Accepted else known.bodies.get(header.digest)
+        batch = known.batch_of(record)
         if not known.is_primary or batch is None:
             return
         ids = {request.message.id for request in batch.requests}

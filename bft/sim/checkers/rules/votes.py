@@ -159,10 +159,8 @@ class VoteRules(Rules):
             self.fail(f"proposed batch {seq}, although {objection}")
 
     def _batch_of(self, record: fx.Accepted | fx.AcceptedAgain) -> Batch:
-        if isinstance(record, fx.Accepted):
-            return record.proposal.batch
-        header = record.header.message
-        return self.known.bodies.get(header.digest) or self.fail(f"accepted batch {header.seq} without recording it")
+        seq = record.header.message.seq
+        return self.known.batch_of(record) or self.fail(f"accepted batch {seq} without recording it")
 
     def _objection(self, seq: Seq, batch: Batch) -> str:
         """Return why the replica cannot vouch for a fresh batch by itself, or "" if it can."""

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import product
+from typing import ClassVar
 
 from bft.common.codec import MessageType
 from bft.consensus.scheduling.disk_guard import RESERVE_BYTES, DiskUse
@@ -142,31 +143,9 @@ class Faults:
         options = self._options
         self._network.begin_faults()
         self._epochs[-1].liar.is_active = True
-        kinds = (
-            ("partition", options.partitions, self._partition),
-            ("asymmetric", options.asymmetric_cuts, self._cut_one_way),
-            ("crash", options.crashes, self._crash),
-            ("power-loss", options.power_losses, self._plan_power_loss),
-            ("pause", options.pauses, self._pause),
-            ("slowdown", options.slowdowns, self._slow_down),
-            ("planned-stop", options.planned_stops, self._stop_as_planned),
-            ("handover", options.handovers, self._hand_over),
-            ("clock", options.clock_steps, self._step_clock),
-            ("lost-disk", options.lost_disks, self._plan_disk_loss),
-            ("rollback", options.rollbacks, self._copy_disk),
-            ("damage", options.damages, self._damage_state),
-            ("low-disk", options.low_disks, self._fill_disks),
-            ("hold", options.holds, self._hold),
-            ("blind-spot", options.blind_spots, self._blind),
-            ("stall", options.stalls, self._stall),
-            ("lie", options.lies, self._lie),
-            ("halt", options.halts, self._install_wrong_code),
-            ("question", options.questions, self._ask),
-            ("request", options.extra_requests, self._request),
-            ("checkpoint-request", options.checkpoint_requests, self._request_checkpoint),
-        )
-        for kind, count, strike in kinds:
-            for index in range(count):
+        for kind, (option, inject) in self.counted.items():
+            strike = partial(inject, self)
+            for index in range(getattr(options, option)):
                 name = f"{kind} {index}"
                 if name not in options.omitted:
                     chance = random.Random(f"{name} of {options.seed}")
@@ -755,3 +734,28 @@ class Faults:
             return
         self._note(f"clock of {host.id} steps by {step}")
         host.clock.wall_offset_ns += step
+
+    #: For each kind of fault, the field of `SimOptions` that counts them, and the method that injects one.
+    counted: ClassVar[dict[str, tuple[str, Callable[[Faults], None]]]] = {
+        "partition": ("partitions", _partition),
+        "asymmetric": ("asymmetric_cuts", _cut_one_way),
+        "crash": ("crashes", _crash),
+        "power-loss": ("power_losses", _plan_power_loss),
+        "pause": ("pauses", _pause),
+        "slowdown": ("slowdowns", _slow_down),
+        "planned-stop": ("planned_stops", _stop_as_planned),
+        "handover": ("handovers", _hand_over),
+        "clock": ("clock_steps", _step_clock),
+        "lost-disk": ("lost_disks", _plan_disk_loss),
+        "rollback": ("rollbacks", _copy_disk),
+        "damage": ("damages", _damage_state),
+        "low-disk": ("low_disks", _fill_disks),
+        "hold": ("holds", _hold),
+        "blind-spot": ("blind_spots", _blind),
+        "stall": ("stalls", _stall),
+        "lie": ("lies", _lie),
+        "halt": ("halts", _install_wrong_code),
+        "question": ("questions", _ask),
+        "request": ("extra_requests", _request),
+        "checkpoint-request": ("checkpoint_requests", _request_checkpoint),
+    }

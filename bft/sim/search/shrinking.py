@@ -11,33 +11,11 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 
+from bft.sim.faults import Faults
 from bft.sim.options import QUICK_NS, SimOptions
 from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
 
-_COUNTED = {  # field of SimOptions: name of the faults
-    "partitions": "partition",
-    "asymmetric_cuts": "asymmetric",
-    "crashes": "crash",
-    "pauses": "pause",
-    "slowdowns": "slowdown",
-    "clock_steps": "clock",
-    "lost_disks": "lost-disk",
-    "rollbacks": "rollback",
-    "damages": "damage",
-    "low_disks": "low-disk",
-    "handovers": "handover",
-    "checkpoint_requests": "checkpoint-request",
-    "planned_stops": "planned-stop",
-    "power_losses": "power-loss",
-    "holds": "hold",
-    "blind_spots": "blind-spot",
-    "extra_requests": "request",
-    "stalls": "stall",
-    "lies": "lie",
-    "halts": "halt",
-    "questions": "question",
-}
 _LOAD = ("requests", "operations", "in_flight", "batch_requests_max", "pipeline_depth")
 _ORDINARY = {
     "restarts": 0,
@@ -171,8 +149,8 @@ def _fewer_moves(options: SimOptions) -> Iterator[Mapping[str, object]]:
 
 
 def _fewer_faults(options: SimOptions) -> Iterator[Mapping[str, object]]:
-    for field, kind in _COUNTED.items():
-        count = getattr(options, field, 0)
+    for kind, (field, _) in Faults.counted.items():
+        count = getattr(options, field)
         if count:
             yield {field: 0, "omitted": tuple(name for name in options.omitted if name.split()[0] != kind)}
             all_names = [f"{kind} {index}" for index in range(count)]

@@ -16,7 +16,7 @@ An operation with an unknown outcome may take effect at any time after its invoc
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, unique
 from itertools import pairwise
@@ -100,23 +100,19 @@ class CheckResult:
         return f"{self.judgement.value} ({self.explored} configurations explored)"
 
 
-def check(
-    history: Iterable[RecordedCall], *, initial: Mapping[bytes, bytes] | None = None, budget: int = BUDGET
-) -> CheckResult:
-    """Search for an order that explains the history, starting from the contents in `initial`.  Witnesses are ignored.
+def check(history: Iterable[RecordedCall], *, budget: int = BUDGET) -> CheckResult:
+    """Search for an order that explains the history, starting from an empty store.  Witnesses are ignored.
 
     At most `budget` configurations are explored per key.  The result is NO_VERDICT if that is not enough for some key
     and no other key has a violation.
     """
     operations = sorted(history, key=lambda operation: operation.invoked_ns)
     spans: list[_Span] = [(operation.invoked_ns, operation.returned_ns) for operation in operations]
-    return _check_results(operations, (spans, {}), initial or {}, budget, _NO_ORDER)
+    return _check_results(operations, (spans, {}), budget, _NO_ORDER)
 
 
-def check_by_witness(
-    history: Iterable[RecordedCall], *, initial: Mapping[bytes, bytes] | None = None, budget: int = BUDGET
-) -> CheckResult:
-    """Check that the order given by the witnesses explains the history, starting from the contents in `initial`.
+def check_by_witness(history: Iterable[RecordedCall], *, budget: int = BUDGET) -> CheckResult:
+    """Check that the order given by the witnesses explains the history, starting from an empty store.
 
     Within a batch, operations without an index may be in any order.  An operation that returned before another was
     invoked must be in an earlier batch or have a lower index, because a batch is executed before any reply is sent.
@@ -130,7 +126,7 @@ def check_by_witness(
     timing = _in_real_time(operations, ranks)
     if isinstance(timing, Counterexample):
         return CheckResult(Judgement.NOT_LINEARIZABLE, counterexample=timing)
-    return _check_results(operations, timing, initial or {}, budget, _NOT_BY_WITNESS)
+    return _check_results(operations, timing, budget, _NOT_BY_WITNESS)
 
 
 # --- the order of the witnesses ---------------------------------------------------------------------------------------
@@ -198,24 +194,18 @@ def _in_real_time(operations: Sequence[RecordedCall], ranks: Sequence[_Place | N
 # --- each key's part --------------------------------------------------------------------------------------------------
 
 
-def _check_results(
-    operations: Sequence[RecordedCall],
-    timing: _Timing,
-    initial: Mapping[bytes, bytes],
-    budget: int,
-    reason: str,
-) -> CheckResult:
+def _check_results(operations: Sequence[RecordedCall], timing: _Timing, budget: int, reason: str) -> CheckResult:
     spans, bounds = timing
     for operation in operations:
         if isinstance(operation.action, RangeAction) and not _is_well_formed(operation.action, operation.result):
             return CheckResult(Judgement.NOT_LINEARIZABLE, counterexample=Counterexample(_BAD_LISTING, (operation,)))
     explored = 0
     undecided = False
-    for key, (first, steps) in _registers(operations, spans, initial).items():
-        found = search(steps, first, budget=budget)
+    for key, steps in _registers(operations, spans).items():
+        found = search(steps, budget=budget)
         explored += found.explored
         if found.possible is False:
-            sources = {step.source for step in shrink(steps, first, budget=_SHRINK_BUDGET)}
+            sources = {step.source for step in shrink(steps, budget=_SHRINK_BUDGET)}
             sources |= {bounds[source] for source in sources if source in bounds}
             guilty = Counterexample(reason, tuple(operations[source] for source in sorted(sources)), key)
             return CheckResult(Judgement.NOT_LINEARIZABLE, explored, guilty)
@@ -223,32 +213,25 @@ def _check_results(
     return CheckResult(Judgement.NO_VERDICT if undecided else Judgement.LINEARIZABLE, explored)
 
 
-def _registers(
-    operations: Sequence[RecordedCall], spans: Sequence[_Span], initial: Mapping[bytes, bytes]
-) -> dict[bytes, tuple[int, list[RegisterStep]]]:
-    """Return the initial value and the steps of each key."""
+def _registers(operations: Sequence[RecordedCall], spans: Sequence[_Span]) -> dict[bytes, list[RegisterStep]]:
+    """Return the steps of each key."""
     numbers: dict[bytes | None, int] = {None: ABSENT}
 
     def number(value: bytes | None) -> int:
         return numbers.setdefault(value, len(numbers))
 
-    registers: dict[bytes, tuple[int, list[RegisterStep]]] = {
-        key: (number(value), []) for key, value in initial.items()
-    }
-    for operation in operations:
-        for key in _keys(operation):
-            registers.setdefault(key, (ABSENT, []))
+    registers: dict[bytes, list[RegisterStep]] = {key: [] for operation in operations for key in _keys(operation)}
     for source, (operation, (start, end)) in enumerate(zip(operations, spans, strict=True)):
         if isinstance(operation.action, RangeAction):
             for key, value in _seen(operation.action, operation, registers):
-                registers[key][1].append(RegisterStep(start, end, number(value), KEEP, source))
+                registers[key].append(RegisterStep(start, end, number(value), KEEP, source))
             continue
         if operation.returned_ns is None:
             meaning = _possible_meaning(operation.action, number)
         else:
             meaning = _meaning(operation.action, operation.result, number)
         if meaning is not None:
-            registers[operation.action.key][1].append(RegisterStep(start, end, *meaning, source))
+            registers[operation.action.key].append(RegisterStep(start, end, *meaning, source))
     return registers
 
 

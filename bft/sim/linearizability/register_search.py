@@ -48,13 +48,13 @@ class Search:
 _Configuration = tuple[int, int, int, int, bool]
 
 
-def search(steps: Iterable[RegisterStep], initial: int, *, budget: int) -> Search:
+def search(steps: Iterable[RegisterStep], *, budget: int) -> Search:
     """Search for an order of the steps that respects real time and in which each step finds the value it requires.
 
-    Explores at most `budget` configurations.
+    The register is ABSENT at first.  Explores at most `budget` configurations.
     """
-    timeline = _Timeline(list(steps), initial)
-    stack: list[_Configuration] = [(0, 0, 0, initial, False)]
+    timeline = _Timeline(list(steps))
+    stack: list[_Configuration] = [(0, 0, 0, ABSENT, False)]
     seen: set[_Configuration] = set()
     while stack:
         configuration = timeline.settled(stack.pop())
@@ -72,7 +72,7 @@ def search(steps: Iterable[RegisterStep], initial: int, *, budget: int) -> Searc
 class _Timeline:
     """The steps with an end, in order of ending ("position"), and the steps without an end ("open")."""
 
-    def __init__(self, steps: Sequence[RegisterStep], initial: int) -> None:
+    def __init__(self, steps: Sequence[RegisterStep]) -> None:
         closed = sorted(((s.end, s) for s in steps if s.end is not None), key=lambda pair: pair[0])
         self._open = sorted((s for s in steps if s.end is None), key=lambda step: step.start)
         self.length = len(closed)
@@ -84,7 +84,7 @@ class _Timeline:
         self._readers: dict[int, list[int]] = {}  # for each requirement, by end
         for position, required in enumerate(self._requires):
             self._readers.setdefault(required, []).append(position)
-        writers = Counter([initial, *(step.writes for step in steps)])
+        writers = Counter([ABSENT, *(step.writes for step in steps)])
         self._written_once = {value for value, count in writers.items() if count == 1}
         self._unread = [
             required == ANYTHING
@@ -193,7 +193,7 @@ def _accepts(required: int, value: int) -> bool:
     return required == ANYTHING or (required == PRESENT and value != ABSENT)
 
 
-def shrink(steps: Sequence[RegisterStep], initial: int, *, budget: int) -> list[RegisterStep]:
+def shrink(steps: Sequence[RegisterStep], *, budget: int) -> list[RegisterStep]:
     """Reduce `steps`, which must have no valid order, to a subset that still has none.
 
     Only steps whose removal cannot invalidate an order are removed: reads, and writes of values that no other step
@@ -208,7 +208,7 @@ def shrink(steps: Sequence[RegisterStep], initial: int, *, budget: int) -> list[
         while start < len(kept) and budget > 0:
             rest = _without(kept, range(start, min(start + size, len(kept))))
             if len(rest) < len(kept):
-                attempt = search(rest, initial, budget=budget)
+                attempt = search(rest, budget=budget)
                 budget -= attempt.explored + 1
                 if attempt.possible is False:
                     kept = rest

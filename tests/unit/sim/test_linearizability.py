@@ -155,13 +155,6 @@ def test_the_order_in_which_operations_are_listed_does_not_matter():
     assert not check(list(reversed(REFUSED["a stale read"])))
 
 
-def test_a_history_may_start_from_initial_values():
-    history = [op(GetAction(X), 0, 1, b"1"), op(DeleteAction(X), 2, 3, True)]
-    assert check(history, initial={X: b"1"})
-    assert not check(history)
-    assert not check([op(RangeAction(b"a"), 0, 1, Listing(()))], initial={X: b"1"})
-
-
 def test_a_malformed_operation_raises_an_error():
     with pytest.raises(TypeError):
         check([op(DeleteAction(X), 0, 1, None)])

@@ -231,14 +231,15 @@ def _count_lies(liars: Sequence[tuple[int, str]], lies: Mapping[int, int], *, is
 def _run_campaign(
     running: Iterator[SeedResult], *, total: int, budget: float | None, fail_fast: bool, as_json: bool
 ) -> Summary:
-    from bft.sim.search.campaign import Summary, within
+    from bft.sim.search.campaign import Summary
 
     started = time.monotonic()
     results: list[SeedResult] = []
     try:
-        for result in _with_progress(within(budget, running, started), total):
+        for result in _with_progress(running, total):
             results.append(result)
-            if fail_fast and result.violation is not None:
+            is_out_of_time = budget is not None and time.monotonic() - started >= budget
+            if is_out_of_time or (fail_fast and result.violation is not None):
                 break
     finally:
         summary = Summary(tuple(results), time.monotonic() - started)

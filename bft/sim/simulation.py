@@ -76,7 +76,6 @@ class Run:
     options: SimOptions
     trace_hash: str
     events: int  # steps of replicas
-    messages: int  # handed to the network
     virtual_ns: int
     done_ns: int  # when a client accepted the last result
     last_executed: int
@@ -636,7 +635,6 @@ class Simulation:
             options=self.options,
             trace_hash=self._trace.digest,
             events=self._events,
-            messages=self.network.sent,
             virtual_ns=self.scheduler.now_ns,
             done_ns=self._done_ns,
             last_executed=last_executed,

@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from bft import kv
 from bft.client import ResultLost
@@ -438,26 +439,13 @@ class ByzantineClient(SimulatedClient):
         behaviour: ClientBehaviour,
         heard: Sequence[Authenticated[Request]],
         conspiracy: Conspiracy,
-        options: SimOptions,
-        scheduler: Scheduler,
-        registry: Registry,
-        members: Members,
-        transmit: Transmit,
+        **world: Any,
     ) -> None:
-        super().__init__(
-            index,
-            options=options,
-            scheduler=scheduler,
-            registry=registry,
-            members=members,
-            transmit=transmit,
-            on_accepted=lambda _client, _request, _outcome: None,
-            on_proposed=lambda _client, _digest: None,
-        )
+        super().__init__(index, on_accepted=lambda *_: None, on_proposed=lambda *_: None, **world)
         self._behaviour = behaviour
         self._heard = heard
         self._conspiracy = conspiracy
-        self._every_ns = behaviour.every_ns * max(1, options.delay_ns // _DELAY_NS)
+        self._every_ns = behaviour.every_ns * max(1, self._options.delay_ns // _DELAY_NS)
         self._number = 1
         self._strikes = 0
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
@@ -64,57 +63,42 @@ class ProcessObserver(Protocol):
     def on_round(self) -> None: ...
 
 
-class HostObserver(ABC):
+class HostObserver(Protocol):
     """Interface for observers that are notified of everything a replica does."""
 
-    @abstractmethod
     def checks_for(self, host: Host) -> ProcessObserver | None:
         """Return the observer for a process that has replayed its WAL and is about to start, if it needs one."""
 
-    @abstractmethod
     def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None: ...
 
-    @abstractmethod
     def on_durable(self, host: Host, records: list[Record]) -> None: ...
 
-    @abstractmethod
     def on_sent(self, host: Host, message: Any) -> None: ...
 
-    @abstractmethod
     def on_closed(self, host: Host, transport: SimulatedTransport, reason: str) -> None: ...
 
-    @abstractmethod
     def on_crash(self, host: Host) -> None: ...
 
-    @abstractmethod
     def on_truncated(self, host: Host, seq: Seq) -> None: ...
 
-    @abstractmethod
     def on_sealed(self, host: Host, first: Seq) -> None: ...
 
-    @abstractmethod
     def on_journal_signed(self, host: Host, text: bytes) -> None: ...
 
-    @abstractmethod
     def on_restart(self, host: Host) -> None: ...
 
 
-class Carrier(ABC):
+class Carrier(Protocol):
     """Interface for the component that connects a replica and delivers its frames."""
 
-    @abstractmethod
     def on_started(self, host: Host) -> None: ...
 
-    @abstractmethod
     def on_crashed(self, host: Host) -> None: ...
 
-    @abstractmethod
     def on_epoch_ended(self, host: Host) -> None: ...
 
-    @abstractmethod
     def to_replica(self, host: Host, transport: SimulatedTransport, frame: Sealed) -> None: ...
 
-    @abstractmethod
     def to_client(self, host: Host, client: ClientKey, frame: Sealed) -> None: ...
 
 
@@ -585,11 +569,10 @@ class Host:
         """Do nothing.  The traces of recent results are kept by the node, which is not simulated."""
 
     def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
-        key = symbolic_replica(self.id).key
-        if proposal.roll_call is None or key not in proposal.roll_call.missing:
+        if proposal.roll_call is None or self.key not in proposal.roll_call.missing:
             return None
-        self._members.ready[proposal.digest].add(key)
-        return self._registry.mint(ready_statement(key, proposal.digest, self.time_ns()))
+        self._members.ready[proposal.digest].add(self.key)
+        return self.sign_statement(proposal.digest)
 
     @property
     def key(self) -> bytes:

@@ -47,7 +47,6 @@ class SimulatedNetwork:
         self._last_arrival: dict[Link, int] = {}  # on each directed link
         self._options = options
         self._busy_until_ns: dict[Link | Address, int] = {}  # per queue; a queue sends one message at a time
-        self.sent = 0
         #: Sees each message and whether it is lost, and returns the call that delivers it instead.
         self.tap: Callable[[Link, Any, Call, bool], Call] | None = None
         if not options.prologue:
@@ -78,7 +77,6 @@ class SimulatedNetwork:
 
         Faults may delay, duplicate or drop the message.  `kind` is the type of the frame.
         """
-        self.sent += 1
         link = source, target
         chance = self._chance
         is_lost = link in self._cut or bool(self._loss and chance() < self._loss)

@@ -4,7 +4,6 @@ import multiprocessing
 import os
 import shlex
 import signal
-import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -151,6 +150,7 @@ def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Dr
     """Run every seed with every cluster size, and yield the results in order of completion.
 
     If `jobs` is 0, one process per core is used.  If `sizes` is empty, each seed draws its own cluster size.
+    Abandoning the generator terminates the worker processes.
     """
     tasks = [(seed, n, draw) for n in sizes for seed in seeds] or [(seed, dense_size(seed), draw) for seed in seeds]
     jobs = jobs or multiprocessing.cpu_count()
@@ -168,17 +168,6 @@ def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Dr
             yield from pool.imap_unordered(run_seed, tasks)
     finally:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
-
-
-def within(budget: float | None, results: Iterator[SeedResult], started: float) -> Iterator[SeedResult]:
-    """Yield results until `budget` seconds have passed since `started`.
-
-    Abandoning the generator terminates the worker processes.
-    """
-    for result in results:
-        yield result
-        if budget is not None and time.monotonic() - started >= budget:
-            return
 
 
 @contextmanager

@@ -17,7 +17,6 @@ from bft.protocol.messages import ReplicaId, Request
 from bft.protocol.parameters import Parameters, Thresholds
 from bft.sim.attacks import RequestStream
 from bft.sim.behaviours.catalogue import CATALOGUE, MeasuredRole
-from bft.sim.behaviours.combinators import pull_trigger
 from bft.sim.clients.correct import SimulatedClient
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
@@ -209,9 +208,7 @@ class _Trial(Simulation):
 
     def start(self) -> None:
         self.watch(0)
-        for host in self.hosts:
-            if host.behaviour is not None:
-                pull_trigger(host.behaviour)
+        self._begin_misbehaving()
         for client in self.clients:
             client.request_once_more()
         if self._attack.tenants:

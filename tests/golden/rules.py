@@ -22,7 +22,7 @@ _RETIRED_NAMES = {
     *("events_with_previous_max", "has_calendar", "has_cutoffs", "has_user_roles", "has_users", "keeps_retries_apart"),
     *("message_of", "reads_tables", "records_queries", "records_release_in_force", "refuses_inherited_keys"),
     *("sets_rows_aside", "suspends_operations", "timer_events_factor", "undoes_inner_operations"),
-    *("scalar_walk", "FREE_JSON_BYTES_MIN"),
+    *("free_check", "scalar_walk", "FREE_JSON_BYTES_MIN"),
     "TypedRefusal.RESULT_MISMATCH",  # only the SDK of 0.1 raised it, so it is in no result
 }
 

@@ -93,7 +93,7 @@ def checking_work_of(call: bytes, prices: Prices) -> int:
     work = size + prices.json_item * (values + call.count(_QUOTE))
     if BACKSLASH in call:
         work += prices.json_escape * call.count(BACKSLASH)
-    return prices.check_factor * work + prices.checked_value * values if work > prices.free_check else 0
+    return prices.check_factor * work + prices.checked_value * values
 
 
 def values_in(data: bytes) -> int:

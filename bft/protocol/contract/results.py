@@ -1,6 +1,6 @@
 """The encoding of an operation's result: `0x00` followed by the value, or `0x01` and MessagePack `[code, message]`.
 
-The message depends on the version of execution: see `bft.protocol.rules.messages`.
+`bft.protocol.rules.messages` defines the message.
 In the answer to a query, a large result may be replaced by `0x02` and its SHA-256 digest.
 """
 

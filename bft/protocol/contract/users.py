@@ -4,7 +4,7 @@ The user's name is part of the operation, so it is covered by the client's signa
 name is local to the client's member, and the service always sees it prefixed with that member's name.
 
 The call may also select the user's roles, as in `["bid",{...},"alice",["trader"]]`.  The user then has only those of
-them that the client has itself.  Older versions refuse such a call, so a selection is never ignored.
+them that the client has itself.
 """
 
 import re

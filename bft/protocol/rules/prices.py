@@ -113,7 +113,6 @@ class Prices(Struct, frozen=True, kw_only=True):
     check_factor: int  # times the work of decoding, to check the arguments of a call
     checked_value: int  # in addition, for each bracket, brace and comma of the call
     checked_text: int  # in addition, for each string, if the arguments' type contains a date, a UUID or a decimal
-    free_check: int  # arguments are checked for free if their decoding takes at most this much work
 
     # --- admin commands
     signature: int
@@ -210,7 +209,6 @@ VERSION_3: Final = Prices(
     check_factor=8,
     checked_value=1024,
     checked_text=4096,
-    free_check=0,
     signature=32 << 10,
     policy_byte=64,
     revocation_byte=192,

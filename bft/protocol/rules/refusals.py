@@ -43,9 +43,6 @@ class _Template(Enum):
         self.template: Final = template
         self.lower_name: Final = self._name_.lower()  # as it appears in a result
 
-    def text(self, **fields: int | str) -> str:
-        return self.template.format_map(fields)
-
     def error(self, **fields: int | str) -> ApplicationError:
         """Return the error to raise.  It is a plain ApplicationError, because a service may store its class name."""
         text = methodcaller("format_map", fields)(self.template)

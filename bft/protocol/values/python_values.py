@@ -1,4 +1,4 @@
-"""Checks on a value that decoding does not perform.  They run for every row, so they must be fast."""
+"""Checks on a value that decoding does not perform."""
 
 import re
 from base64 import b64decode
@@ -10,19 +10,12 @@ from typing import Any, Final
 import msgspec
 
 from bft.protocol.values.scalars import SCALARS
-from bft.protocol.values.schema import Schema, alternatives
+from bft.protocol.values.schema import JSON_TYPES, Schema, alternatives
 
 Predicate = Callable[[Any], bool]
 
 _WRITTEN_AS_STRINGS: Final = (bytes, bytearray, memoryview, time, *SCALARS)
-_PYTHON_TYPES: Final = {
-    "null": type(None),
-    "boolean": bool,
-    "integer": int,
-    "string": str,
-    "array": list,
-    "object": dict,
-}
+_PYTHON_TYPES: Final = {name: python_type for python_type, name in JSON_TYPES.items()}
 
 
 def require_python_type(value: object, declared: Any) -> Any:
@@ -39,8 +32,8 @@ def require_python_type(value: object, declared: Any) -> Any:
 def predicate_for(schema: Schema) -> Predicate:
     """Return a function that checks whether decoded JSON stays within the choices and bounds of the schema.
 
-    It is meant for values that match a later version of the schema and have had the later fields removed.  It accepts
-    the same values as msgspec does in the code of the earlier version.
+    It decides whether `Encoder` may write a field's default in place of a missing value.  `conform` cannot replace it,
+    because that refuses more, such as a tuple of the wrong length, and results depend on the difference.
     """
     members = alternatives(schema)
     if len(members) == 1:

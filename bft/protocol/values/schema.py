@@ -38,7 +38,7 @@ _RELATIONS: Final[dict[str, tuple[Callable[[int, int], bool], TypedRefusal]]] = 
     "maximum": (operator.le, TypedRefusal.ABOVE_MAXIMUM),
     "multipleOf": (lambda value, factor: value % factor == 0, TypedRefusal.NOT_MULTIPLE),
 }
-_JSON_TYPES: Final[dict[type, str]] = {
+JSON_TYPES: Final[dict[type, str]] = {
     bool: "boolean",
     int: "integer",
     str: "string",
@@ -344,7 +344,7 @@ def _given(**keywords: object) -> Schema:
 
 
 def _choice(value: object) -> Schema:
-    return {"type": "null"} if value is None else {"type": _JSON_TYPES.get(type(value)), "enum": [value]}
+    return {"type": "null"} if value is None else {"type": JSON_TYPES.get(type(value)), "enum": [value]}
 
 
 def _union(members: list[Schema], where: str) -> Schema:
@@ -355,7 +355,7 @@ def _union(members: list[Schema], where: str) -> Schema:
     """
     leaves = [leaf for each in members for leaf in alternatives(each)]
     merged: list[Schema] = []
-    for name in _JSON_TYPES.values():
+    for name in JSON_TYPES.values():
         same = [each for each in leaves if each["type"] == name]
         if same and all("enum" in each for each in same):
             values = sorted({value for each in same for value in each["enum"]})
@@ -451,7 +451,7 @@ def _alternative(value: Any, schema: Schema, where: str) -> Schema:
 
     Members differ in their JSON type or, if they are records, in their first field, which is the tag.
     """
-    kind = _JSON_TYPES.get(type(value))
+    kind = JSON_TYPES.get(type(value))
     if kind is not None and schema.get("type") == kind:
         return schema
     fitting = [each for each in alternatives(schema) if each["type"] == kind]

@@ -2957,8 +2957,8 @@ MUTANTS = (
     Mutant(
         "typed: a short call's check is free",
         "bft/protocol/contract/canonical.py",
-        "> prices.free_check else",
-        "> prices.free_check and size > DIGITS_MAX else",
+        "prices.checked_value * values",
+        "prices.checked_value * values if size > DIGITS_MAX else 0",
     ),
     Mutant("typed: a call has any depth", "bft/protocol/contract/canonical.py", "not is_shallow(data) or ", ""),
     Mutant(

@@ -347,9 +347,7 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
     from bft.ops.directory import ClusterDirectory
     from bft.ops.running.lifecycle import shut_down
 
-    done = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace, report=click.echo)
-    if done.was_needed:
-        warn(f"warning: the cluster needed replica {replica} for its quorum, so clients may have to wait")
+    done = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace, report=click.echo, warn=warn)
     return ExitCode.FAILED if done.still_running else ExitCode.OK
 
 

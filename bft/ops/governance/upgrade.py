@@ -2,26 +2,18 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
 from typing import Final
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.ops.directory import ClusterDirectory
-from bft.ops.governance.approvals import Administrator, OpenAdministrator
 from bft.ops.governance.release_upgrade import ReleaseUpgrade
 from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
 from bft.ops.status.advice import advice_for
 from bft.ops.status.observation import Observation, check_certificate, observe
-from bft.ops.status.versions import (
-    NotYet,
-    claimed_versions,
-    next_versions,
-    older_bft_advice,
-    require_supported_version,
-)
+from bft.ops.status.versions import NotYet, claimed_versions, next_versions, older_bft_advice, require_supported_version
 from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.2
@@ -43,37 +35,21 @@ def upgrade_cluster(
     Does not wait for the replicas in `without`.  With `trial`, a release is first tried on a copy of the data.  `show`
     receives the replicas' statuses before the upgrade.  Raises NotYet or another BftError.
     """
-    administrator = partial(
-        Administrator.open, cluster.directory, identity=identity, timeout_s=timeout_s, report=report, reason=reason
-    )
-    of_release = ReleaseUpgrade(cluster, administrator, identity=identity, timeout_s=timeout_s, report=report)
-    of_release.start_in_force()
+    upgrade = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout_s, report=report, reason=reason)
+    upgrade.start_in_force()
     observations = observe(cluster)
     check_certificate(cluster, observations)
     show(observations)
-    require_supported_version(observations, Quorums.of(len(observations)))
-    if cluster.config.service == KEY_VALUE:
-        _upgrade_store(cluster, observations, administrator, without=without, timeout_s=timeout_s, report=report)
-    else:
-        of_release.run(observations, without=without, trial=trial)
-
-
-def _upgrade_store(
-    cluster: ClusterDirectory,
-    observations: Sequence[Observation],
-    administrator: OpenAdministrator,
-    *,
-    without: Collection[int],
-    timeout_s: float,
-    report: Report,
-) -> None:
-    """Upgrade the key-value store, one version at a time."""
+    quorums = Quorums.of(len(observations))
+    require_supported_version(observations, quorums)
+    if cluster.config.service != KEY_VALUE:
+        upgrade.run(observations, without=without, trial=trial)
+        return
 
     async def enact(versions: Versions) -> None:
-        async with administrator() as own:
+        async with upgrade.administrator() as own:
             await own.enact(CommandKind.UPGRADE, UpgradeCommand(versions).encode())
 
-    quorums = Quorums.of(len(observations))
     wanted = next_versions(observations, quorums, without=without)
     if wanted is None:
         if advice := older_bft_advice(advice_for(cluster), observations, quorums):
@@ -95,7 +71,7 @@ def _upgrade_store(
 
 def _wait(
     cluster: ClusterDirectory, wanted: Versions, *, without: Collection[int], timeout_s: float
-) -> Sequence[Observation]:
+) -> list[Observation]:
     """Wait until all replicas that answer have executed the admin command."""
     behind = []
     for _ in polling(timeout_s, _POLL_S):

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from bft.client import connect
 from bft.client.admin import Admin
@@ -14,7 +14,7 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import release_with
-from bft.ops.running.processes import Processes
+from bft.ops.running.processes import Processes, Shutdown
 from bft.ops.running.units import Units
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import observe, open_present
@@ -113,36 +113,21 @@ def publish_in_force(
     asyncio.run(publish())
 
 
-class Shutdown(NamedTuple):
-    """The result of `shut_down`."""
-
-    stopped: dict[int, bool]  #: for each replica that was running, whether SIGKILL was needed
-    still_running: list[str]  #: a line for each replica that answers but was not started by `bring_up`
-    outsiders: list[str]  #: the directory names of the stopped replicas that are not part of the cluster
-    was_needed: bool  #: whether a single replica was stopped that the cluster needed for its quorum
-
-
 def shut_down(
-    cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0, report: Report = ignore
+    cluster: ClusterDirectory,
+    replica: int | None = None,
+    *,
+    grace_s: float = 10.0,
+    report: Report = ignore,
+    warn: Report = ignore,
 ) -> Shutdown:
     """Stop `replica`, or all that `bring_up` or install.sh has started.  A replica is killed after `grace_s`."""
     cluster = located(cluster)
-    runner = runner_of(cluster, grace_s=grace_s, report=report)
-    is_needed = replica is not None and _is_needed(cluster, replica)
-    if isinstance(runner, Units):
-        runner.stop(runner.installed(replica))
-        return Shutdown(runner.stopped, [], [], is_needed)
-    stopped, still_running, outsiders = runner.shut_down(replica)
-    for name in outsiders:
-        report(f"{name} stopped; it is not part of the cluster")
-    for number, killed in stopped.items():
-        outcome = "had to be killed" if killed else "stopped"
-        report(f"replica {number} {outcome}")
-    for text in still_running:
-        report(text)
-    if not (stopped or still_running or outsiders):
-        report("no replicas are running")
-    return Shutdown(stopped, still_running, outsiders, is_needed and bool(stopped))
+    was_needed = replica is not None and _is_needed(cluster, replica)
+    done = runner_of(cluster, grace_s=grace_s, report=report).shut_down(replica)
+    if was_needed and done.stopped:
+        warn(f"warning: the cluster needed replica {replica} for its quorum, so clients may have to wait")
+    return done
 
 
 def _is_needed(cluster: ClusterDirectory, replica: int) -> bool:

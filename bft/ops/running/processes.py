@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from shlex import quote
-from typing import Final
+from typing import Final, NamedTuple
 
 from bft.common.config import Address, load_cluster, load_replica
 from bft.common.config.first_values import first_values
@@ -30,6 +30,14 @@ from bft.protocol.quorum import Quorums
 
 BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator
 _POLL_S: Final = 0.1
+
+
+class Shutdown(NamedTuple):
+    """The result of `shut_down`."""
+
+    stopped: dict[int, bool]  #: for each replica that was running, whether SIGKILL was needed
+    still_running: list[str]  #: a line for each replica that answers but was not started by `bring_up`
+    outsiders: list[str]  #: the directory names of the stopped replicas that are not part of the cluster
 
 
 class Processes:
@@ -61,7 +69,7 @@ class Processes:
         return launcher.find(self._cluster.replica(replica)) is None
 
     def restart(self, replica: int) -> str:
-        launcher.stop([self._cluster.replica(replica)], grace_s=self._grace_s)
+        self._stop([replica])
         self._launches[replica] = start(self._cluster, replica)
         return ""
 
@@ -159,14 +167,19 @@ class Processes:
         for replica in replicas:
             check_running(self._cluster.replica(replica), self._launches[replica], f"replica {replica}")
 
-    def shut_down(self, only: int | None = None) -> tuple[dict[int, bool], list[str], list[str]]:
-        """Stop the replicas, and return the first three fields of a `bft.ops.running.lifecycle.Shutdown`."""
+    def shut_down(self, only: int | None) -> Shutdown:
         cluster = self._cluster
         outsiders = cluster.outsiders if only is None else []
         left = [path.name for path in launcher.stop(outsiders, grace_s=self._grace_s)]
         numbers = cluster.local if outsiders else cluster.select(only)
         stopped = self._stop(numbers)
-        return stopped, _still_there(cluster, [number for number in numbers if number not in stopped]), left
+        still_running = _still_there(cluster, [number for number in numbers if number not in stopped])
+        lines = [f"{name} stopped; it is not part of the cluster" for name in left]
+        for number, killed in stopped.items():
+            lines.append(f"replica {number} had to be killed" if killed else f"replica {number} stopped")
+        for line in [*lines, *still_running] or ["no replicas are running"]:
+            self._report(line)
+        return Shutdown(stopped, still_running, left)
 
     def _stop(self, replicas: Sequence[int]) -> dict[int, bool]:
         numbers = {self._cluster.replica(number): number for number in replicas}

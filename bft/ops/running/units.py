@@ -24,6 +24,7 @@ from bft.ops.polling import polling
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.running.overrides import override_note, release_to_override, reported_in_force
+from bft.ops.running.processes import Shutdown
 from bft.ops.running.readiness import (
     TAIL_LINES,
     NotReady,
@@ -57,7 +58,7 @@ class Units:
         self._verified: Final[set[int]] = set()
         self._spare = 0  # how many hosts may fail before the command does
         self._left_out: Final[set[int]] = set()
-        self.stopped: Final[dict[int, bool]] = {}  #: for each process that was ended, whether SIGKILL was needed
+        self._ended: Final[dict[int, bool]] = {}  # for each process that was ended, whether SIGKILL was needed
 
     def _unit(self, replica: int) -> Unit:
         if replica not in self._verified:
@@ -220,6 +221,10 @@ class Units:
         """
         return self._for_each(replicas, self._stop)
 
+    def shut_down(self, only: int | None) -> Shutdown:
+        self.stop(self.installed(only))
+        return Shutdown(self._ended, [], [])
+
     def stop_for_new_code(self, only: int | None, *, overriding: bool, accepting: bool = False) -> list[int]:
         """Stop the replicas together, and return them.  Raises BftError.
 
@@ -281,12 +286,12 @@ class Units:
         if not pid:
             return "was not running"
         if _has_ended(unit, pid, within_s=self._grace_s):
-            self.stopped[replica] = False
+            self._ended[replica] = False
             return "stopped"
         with suppress(EnvironmentFailure):  # it may just have ended
             unit.systemctl("kill", "--signal=SIGKILL")
         if _has_ended(unit, pid, within_s=_KILL_S):
-            self.stopped[replica] = True
+            self._ended[replica] = True
             return "had to be killed"
         raise EnvironmentFailure(f"replica {replica} could not be killed; check whether the disk of {unit.host} hangs")
 

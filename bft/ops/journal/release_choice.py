@@ -8,6 +8,7 @@ statement never chooses the code.  It can only stop the execution, until the ope
 """
 
 import re
+from collections import Counter
 from collections.abc import Collection, Sequence
 from enum import StrEnum
 from functools import cache, partial
@@ -28,7 +29,7 @@ from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
 
 _NAMED: Final = re.compile(r"(?P<code>\w+)@(?:(?P<cluster>.+):)?(?P<first>[1-9][0-9]{0,18})")
-_CANDIDATES_MAX: Final = 8
+_CANDIDATES_MAX: Final = 4  # of each replica, so that a faulty one cannot displace those of another
 
 
 class NamedCode(NamedTuple):
@@ -228,23 +229,39 @@ class ReleaseChoice:
 
     def _candidates(self, seq: Seq, stated: StatedReleases) -> list[str]:
         """Describe the options that may name the code of batch `seq` and of later ones, with the reason for each."""
+        reasons = self._stated_candidates(seq, stated)
+        for code in stated.early_successors:
+            if all(each.code != code for each in reasons):
+                reasons[NamedCode(code, seq, self._cluster)] = "an approved successor, which may have run early"
+        chosen = NamedCode(self.digest_for(seq, stated) or "DIGEST", seq, self._cluster)
+        if chosen.code == "DIGEST":
+            reason = "no release is in force; `bft release` prints a digest"
+        elif chosen.code == stated.in_force:
+            reason = "the release in force"
+        else:
+            reason = "named for the batch before"
+        reasons[chosen] = f"{reason}, {reasons[chosen]}" if chosen in reasons else reason
+        return [f"{each.option} ({reasons[each]})" for each in sorted(reasons, key=attrgetter("first"))]
+
+    def _stated_candidates(self, seq: Seq, stated: StatedReleases) -> dict[NamedCode, str]:
+        """Return the options that replicas have stated, each with those replicas and the batch of the last statement.
+
+        That batch shows which of two statements has cancelled the other.
+        """
         stating: dict[NamedCode, set[int]] = {}
+        last: dict[NamedCode, Seq] = {}
         for each in self._statements:
             if each.reaches(seq, stated):
-                stating.setdefault(NamedCode(each.code, max(each.first, seq), self._cluster), set()).add(each.replica)
-        # A faulty replica can make any number of statements, which must not displace those that others share.
-        likeliest = sorted(stating, key=lambda each: (-len(stating[each]), each.first))[:_CANDIDATES_MAX]
-        reasons = {each: stated_by(stating[each]) for each in likeliest}
-        for code in stated.early_successors:
-            if all(each.code != code for each in likeliest):
-                reasons[NamedCode(code, seq, self._cluster)] = "an approved successor, which may have run early"
-        chosen = self.digest_for(seq, stated)
-        if chosen:
-            reason = "the release in force" if chosen == stated.in_force else "named for the batch before"
-            reasons.setdefault(NamedCode(chosen, seq, self._cluster), reason)
-        else:
-            reasons[NamedCode("DIGEST", seq, self._cluster)] = "no release is in force; `bft release` prints a digest"
-        return [f"{each.option} ({reasons[each]})" for each in sorted(reasons, key=attrgetter("first"))]
+                option = NamedCode(each.code, max(each.first, seq), self._cluster)
+                stating.setdefault(option, set()).add(each.replica)
+                last[option] = max(last.get(option, 0), each.stated_at)
+        reasons = {}
+        listed: Counter[int] = Counter()
+        for option in sorted(stating, key=lambda each: (-len(stating[each]), each.first)):
+            if any(listed[replica] < _CANDIDATES_MAX for replica in stating[option]):
+                listed.update(stating[option])
+                reasons[option] = f"{stated_by(stating[option])} up to batch {last[option]}"
+        return reasons
 
     # --- what was executed
 

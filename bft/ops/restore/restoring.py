@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 
 from bft.common.config import ClusterConfig, read_file
 from bft.common.config.cards import Card
+from bft.common.config.cluster import KEY_VALUE
 from bft.common.proofs.epochs import load_epochs
 from bft.common.proofs.member_keys import CertifiedMemberKeys
-from bft.errors import ConfigurationError, VerificationFailed
+from bft.errors import ConfigurationError, Outdated, VerificationFailed
 from bft.execution.governance.ports import RevokedCertificates
 from bft.execution.governance.revocations import Revocations
 from bft.execution.journal.tree import edge_in
@@ -153,9 +154,14 @@ def _restore(
                 f"the {old.left_out} later batches, or --trust-prepared to execute them"
             )
         stated = old.stated
+        if stated.in_force:
+            old.choice.require(stated.in_force, "nothing was restored: the new cluster")
+        elif old.config.service != KEY_VALUE:
+            raise Outdated(
+                f"nothing was restored: the state names no release of {old.config.service}; restore it with bft 0.5, "
+                "and run `bft cluster upgrade DIR` and then `bft backup DIR --fresh --out FILE`"
+            )
         next_code = old.choice.digest_for(old.seq + 1, stated)
-        if next_code:
-            old.choice.require(next_code, "nothing was restored: the new cluster")
         old_journal = edge_in(old.snapshot)
         config = create(old)
     _note_origin(directory, sources.directory, old.config)

@@ -28,7 +28,7 @@ class Declared(Struct, frozen=True):
 
     version: int
     declarations: Declarations
-    is_binding: bool = True  # after a rollback, 0.5 cannot read a note without this field
+    is_binding: bool = True  # 0.5 wrote False while its state named no release, and requires the field
 
     def conflicts_with(self, service: Inspection) -> list[str]:
         """Return the conflicts between these declarations and those of `service` (see `conflicts_between`).
@@ -143,7 +143,7 @@ class ReleaseNote(Struct, frozen=True):
             seq=stored.seq,
             approved=stored.approved,
             in_force_since=stored.in_force_since,
-            declared=stored.declared,
+            declared=stored.declared if stored.declared and stored.declared.is_binding else None,
             replaced=stored.replaced,
             switched_at=stored.switched_at,
             overrides={

@@ -15,8 +15,8 @@ from bft.execution.state.tree_keys import application_key
 from bft.ops.journal.release_choice import Code, CodeInDoubt, NamedCode
 from bft.ops.restore.backup import open_backups
 from bft.protocol.rules.versions import NEWEST, RULES
-from tests.unit.ops.journaled import bft, putting
-from tests.unit.ops.till import Till, till
+from tests.unit.ops.journaled import Journaled, bft, of_service, putting
+from tests.unit.ops.till import Till, _instance, till
 
 FIRST, SECOND, THIRD = till("1"), till("100"), till("10_000")
 every_version = pytest.mark.parametrize("execution", RULES)
@@ -143,7 +143,7 @@ def test_an_override_is_noticed_wherever_the_checkpoint_falls_among_its_statemen
         cluster.until_checkpoint()
     cluster.add()
     named = NamedCode(SECOND.digest, checkpoint + 1)
-    with pytest.raises(CodeInDoubt, match=rf"{named.option} \(stated by replicas 0, 1\)"):
+    with pytest.raises(CodeInDoubt, match=rf"{named.option} \(stated by replicas 0, 1 up to"):
         restored_total(cluster, checkpoint=checkpoint, is_wary=False)
     assert restored_total(cluster, named, checkpoint=checkpoint) == 300
 
@@ -166,6 +166,45 @@ def test_one_replica_can_neither_fail_a_check_nor_hold_up_a_restore_with_many_st
     assert restored_total(cluster, NamedCode(FIRST.digest, 9)) == 1
     assert "equal: " in bft("journal", "replay", cluster.archive(tmp_path / "archive"), "--cluster", tmp_path)
     assert restore(cluster, cluster.backed_up(8), code=ExitCode.SERVICE).count("--code") < 12
+
+
+def test_one_replica_cannot_displace_the_candidate_of_another(tmp_path):
+    cluster = Till(tmp_path, FIRST)
+    for number in range(12):
+        cluster.say(Override(f"{number:040x}", 8), "r3")
+    since = cluster.until_checkpoint()
+    cluster.run(SECOND)
+    cluster.add()
+    cluster.say(Override(SECOND.digest, since), "r0")
+    refusal = restore(cluster, cluster.backed_up(8), code=ExitCode.SERVICE)
+    assert offered(refusal, "stated only by replica 0") == ["--code", f"{SECOND.digest}@{since + 1}"]
+
+
+def test_the_candidates_show_that_an_override_was_cancelled(tmp_path):
+    cluster = Till(tmp_path, FIRST)
+    cluster.say(Override(SECOND.digest, 8), "r0", "r1")
+    declared = cluster.seq
+    cluster.say(Override(FIRST.digest, 8), "r0", "r1")
+    refusal = restore(cluster, cluster.backed_up(8), code=ExitCode.SERVICE)
+    assert f"{SECOND.digest}@9 (stated by replicas 0, 1 up to batch {declared})" in refusal
+    assert f"{FIRST.digest}@9 (the release in force, stated by replicas 0, 1 up to batch {cluster.seq})" in refusal
+
+
+def test_named_code_does_not_replace_the_release_that_the_new_cluster_needs(tmp_path):
+    cluster = overridden(tmp_path)
+    backup = cluster.backed_up(8)
+    kept_at(tmp_path, FIRST.digest).unlink()
+    assert FIRST.digest in restore(cluster, backup, "--code", f"{SECOND.digest}@9", code=ExitCode.SERVICE)
+    assert not (tmp_path / "new").exists()
+
+
+def test_a_state_that_names_no_release_is_not_restored(tmp_path):
+    config = of_service("till:Till", release="", versions=Versions(NEWEST, 1))
+    cluster = Journaled(config, lambda: _instance(FIRST))
+    (tmp_path / "cluster.toml").write_text(config.dump())
+    backup = cluster.backup(tmp_path / "backup", 8, until=cluster.until_checkpoint())
+    refusal = bft("restore", backup, "--cluster", tmp_path, "--out", tmp_path / "new", code=ExitCode.OUTDATED)
+    assert "names no release of till:Till" in refusal
 
 
 def test_naming_a_later_batch_does_not_answer_for_the_earlier_ones(tmp_path):

@@ -2,8 +2,12 @@
 
 import json
 
+import pytest
+
 from bft.execution.own_release import Inherited, OwnOverride, OwnRelease
-from bft.replica.storage.release_note import FILE_NAME, ReleaseNote
+from bft.protocol.values.declarations import declarations_of
+from bft.replica.storage.release_note import FILE_NAME, Declared, ReleaseNote
+from tests.helpers.registry import Registry
 
 FOUNDED = ReleaseNote().after(0, ("a",))
 
@@ -95,3 +99,10 @@ def test_overrides_are_read_and_written_in_the_form_of_0_5(tmp_path):
     assert note.overrides == {"a": OwnOverride("fix", start=0, end=9), "c": OwnOverride("other")}
     note.write(tmp_path)
     assert json.loads((tmp_path / FILE_NAME).read_text()) == stored
+
+
+@pytest.mark.parametrize("is_binding", [True, False])
+def test_declarations_count_only_if_they_were_those_of_a_release_in_force(tmp_path, is_binding):
+    declared = Declared(1, declarations_of(Registry, 1), is_binding)
+    ReleaseNote(declared=declared).write(tmp_path)
+    assert ReleaseNote.read(tmp_path).declared == (declared if is_binding else None)

@@ -39,12 +39,8 @@ def begin_volume(config: ReplicaConfig) -> None:
 
     Raises BftError.
     """
-    lock = DirectoryLock.acquire(config.data)
-    try:
-        with stopping_on_error(config.data):
-            Volume(config.data).begin()
-    finally:
-        lock.release()
+    with DirectoryLock.acquire(config.data), stopping_on_error(config.data):
+        Volume(config.data).begin()
 
 
 def is_too_late(epochs: Epochs, key: bytes, *, stable: Seq) -> bool:

@@ -205,11 +205,8 @@ def _locked(path: Path) -> Iterator[None]:
         path.mkdir()
         path.chmod(0o755)  # a web server must reach the public part, whatever the umask is
     files.sync_directory(path.absolute().parent)
-    lock = DirectoryLock.acquire(path / PRIVATE, rule="only one sync can run on an archive at a time")
-    try:
+    with DirectoryLock.acquire(path / PRIVATE, rule="only one sync can run on an archive at a time"):
         yield
-    finally:
-        lock.release()
 
 
 @contextmanager

@@ -6,10 +6,11 @@ from typing import NamedTuple
 from bft.common.codec import Limits
 from bft.common.config import load_replica
 from bft.common.proofs.epochs import in_present_epoch
-from bft.errors import ForeignDataError, StorageFailure
+from bft.errors import ForeignDataError
 from bft.ops.machines.launcher import replica_environment
 from bft.replica.storage import repair
 from bft.replica.storage.directory import DirectoryLock
+from bft.replica.storage.files import stopping_on_error
 from bft.replica.storage.recent_results import forget_results
 from bft.replica.storage.wal_format import Identity
 
@@ -26,8 +27,7 @@ def repair_replica(directory: Path, *, force: bool = False, delete: bool = False
     """Set the data aside if it is damaged, or with `force`; with `delete` keep no copy. Raises BftError."""
     config = in_present_epoch(load_replica(directory, replica_environment()))
     cluster = config.cluster
-    lock = DirectoryLock.acquire(config.data)
-    try:
+    with DirectoryLock.acquire(config.data):
         if repair.is_lost(config.data):
             return RepairResult([], None, "the directory contains no data that could be damaged; start the replica")
         try:
@@ -43,8 +43,6 @@ def repair_replica(directory: Path, *, force: bool = False, delete: bool = False
         aside = repair.set_aside(config.data)
         if delete:
             repair.discard(aside)
-    finally:
-        lock.release()
     kept = "was deleted" if delete else f"was moved to {aside}"
     conclusion = f"the old data {kept}; start the replica, and it will rejoin with data from its peers"
     return RepairResult(findings, None if delete else aside, conclusion)
@@ -56,10 +54,5 @@ def accept_results(directory: Path) -> None:
     Raises BftError.
     """
     data = load_replica(directory, replica_environment()).data
-    lock = DirectoryLock.acquire(data)
-    try:
+    with DirectoryLock.acquire(data), stopping_on_error(data):
         forget_results(data)
-    except OSError as error:
-        raise StorageFailure.of_file(data, error) from error
-    finally:
-        lock.release()

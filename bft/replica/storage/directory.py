@@ -117,6 +117,12 @@ class DirectoryLock:
     def release(self) -> None:
         os.close(self.descriptor)
 
+    def __enter__(self) -> None:
+        """The end of a `with` block releases the lock."""
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
 
 @dataclass(frozen=True, slots=True)
 class Recovered:

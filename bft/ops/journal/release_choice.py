@@ -184,9 +184,9 @@ class ReleaseChoice:
         release = self.find(digest)
         if release is None:
             raise ServiceError(
-                f"{needed_by} requires the release {digest}, which is not on this machine; copy it from `releases` in "
-                "a replica's data, or extract it with `bft journal releases --out DIR` and review it, and add its "
-                f"folder to {RELEASE_PATH}"
+                f"{needed_by} requires the release {digest}, which is not on this machine; get it from `releases` in "
+                "a replica's data or from that replica's operator, or extract an approved one with `bft journal "
+                f"releases --out DIR`; review it, and add its folder to {RELEASE_PATH}"
             )
         return release
 
@@ -224,7 +224,7 @@ class ReleaseChoice:
             return "omit --service to run the approved releases"
         candidates = "; ".join(self._candidates(seq, stated))
         return (
-            f"ask the replicas' operators, and pass --code for each release that ran; the candidates are {candidates}"
+            f"ask the replicas' operators, and pass --code wherever the code changed; the candidates are {candidates}"
         )
 
     def _candidates(self, seq: Seq, stated: StatedReleases) -> list[str]:

@@ -6,6 +6,7 @@ replicas' statuses decide whether the cluster can spare one.
 
 import os
 import selectors
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -192,9 +193,10 @@ class Units:
 
         Raises the same errors as `bft.ops.running.lifecycle.bring_up`.
         """
+        deadline = time.monotonic() + timeout_s
         replicas = self.start(replicas, timeout_s=timeout_s)
         summary = ""
-        for _ in polling(timeout_s, _POLL_S):
+        for _ in polling(deadline - time.monotonic(), _POLL_S):
             observations = observe(self._cluster)
             check_release(self._cluster, [observations[replica] for replica in replicas])
             verdict = judge(observations, self._cluster.config.parameters)

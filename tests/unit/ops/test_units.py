@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -162,6 +163,20 @@ def test_an_override_without_one_host_fails_if_the_others_make_no_progress(answe
     monkeypatch.setattr("bft.ops.running.units.observe", lambda *_, **__: stuck)
     with pytest.raises(NotReady, match="progress"):
         units.bring_up(stopped, timeout_s=0)
+
+
+def test_the_time_that_the_replicas_take_to_answer_counts_towards_the_timeout(cluster, monkeypatch):
+    def start(_units, replicas, *, timeout_s):
+        time.sleep(timeout_s)
+        return replicas
+
+    stuck = [up(0), down(1), up(2, active=False, view=1), up(3, active=False, view=1)]
+    answers = [stuck, [up(replica) for replica in range(4)]]
+    monkeypatch.setattr(Units, "start", start)
+    monkeypatch.setattr("bft.ops.running.units.observe", lambda *_, **__: answers.pop(0))
+    monkeypatch.setattr("bft.ops.running.units.require_execution", lambda *_, **__: None)
+    with pytest.raises(NotReady, match="progress"):
+        Units(cluster).bring_up(range(4), timeout_s=0.1)
 
 
 def test_a_journal_of_many_short_segments_is_downloaded(answer, cluster, tmp_path):

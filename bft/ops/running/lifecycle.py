@@ -25,9 +25,9 @@ _POLL_S: Final = 0.1
 _SETTLING_S: Final = 3.0  # for replicas that have just started to connect to each other
 
 
-def located(cluster: ClusterDirectory) -> ClusterDirectory:
-    """Return the cluster with the current numbers and addresses of the replicas, if they do not run from here."""
-    if cluster.is_on_hosts or cluster.is_in_pods:
+def located(cluster: ClusterDirectory, *, pods: bool = False) -> ClusterDirectory:
+    """Return the cluster with the current numbers and addresses of replicas on hosts, and with `pods`, in pods too."""
+    if cluster.is_on_hosts or (pods and cluster.is_in_pods):
         return open_present(cluster.directory, cluster.administrator)
     return cluster
 

@@ -85,7 +85,7 @@ def restart_rolling(
     stops at the first problem, leaving the remaining replicas running.  Raises ServiceError for an unapproved release
     or different results, NotReady if a wait times out, or another BftError.
     """
-    cluster = located(cluster)
+    cluster = located(cluster, pods=True)
     supervisor = _supervisor_of(cluster, grace_s=grace_s, timeout_s=timeout_s, report=report)
     RollingRestart(cluster, supervisor, timeout_s=timeout_s, report=report).run(only)
 
@@ -103,7 +103,7 @@ def restart_together(
 
     With `overriding`, they use the installed release even if it is not approved.  Raises the same errors as `bring_up`.
     """
-    supervisor = _supervisor_of(located(cluster), grace_s=grace_s, timeout_s=timeout_s, report=report)
+    supervisor = _supervisor_of(located(cluster, pods=True), grace_s=grace_s, timeout_s=timeout_s, report=report)
     supervisor.restart_together(only, overriding=overriding, timeout_s=timeout_s)
 
 

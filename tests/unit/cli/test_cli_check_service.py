@@ -79,3 +79,9 @@ def test_a_restart_stops_nothing_if_the_service_is_not_installed(bft, code, repl
     (code.directory / "shop.py").unlink()
     result = bft("cluster", "restart", replica.parent, "--together")
     assert (result.code, result.out) == (ExitCode.CONFIGURATION, "")
+
+
+def test_the_key_value_store_has_no_release_to_override(bft, tmp_path):
+    bft("cluster", "init", tmp_path / "store")
+    refused = bft("replica", "override", tmp_path / "store" / "replica-0", OLD.digest)
+    assert (refused.code, "built-in key-value service" in refused.err) == (ExitCode.CONFIGURATION, True)

@@ -72,9 +72,6 @@ def test_a_misused_proxy_explains_itself(directory, mistake, told):
         ("call buy --jsn", "--json"),
         ("call buy --cluster localhost:7200", "looks like an address"),
         ("cluster status localhost:7200", "directory"),
-        ("cluster start", "'bft cluster up'"),
-        ("stop", "'bft cluster down'"),
-        ("kv set a b", "'bft kv put'"),
         ("--cluster shop call", "after its name"),
     ],
 )

@@ -66,7 +66,7 @@ def test_every_class_in_a_public_signature_or_result_field_is_public():
     hints += [typing.get_type_hints(proof.verify)["return"] for proof in (bft.Receipt, bft.StateProof)]
     for value in PUBLIC.values():
         if isinstance(value, type) and value not in (bft.ClusterConfig, bft.Compare, bft.Receipt):  # opaque
-            hints += [hint for name, hint in typing.get_type_hints(value).items() if name != "exit_code"]
+            hints += [hint for name, hint in typing.get_type_hints(value).items() if name not in ("exit_code", "_kind")]
     met = {found for hint in hints for found in _our_classes(hint)}
     assert bft.Entry in met
     assert met - {*PUBLIC.values()} == {bft.sync.SyncClient, bft.sync.SyncReceiptClient}

@@ -17,7 +17,7 @@ from bft.common.config import Address
 from bft.protocol.messages import FetchBatches
 from tests.integration.fake_replicas import until
 from tests.integration.harness import identity_of, make_cluster, replica_config, running
-from tests.unit.common.codec.later_forms import ShortNewView, add_later_forms
+from tests.unit.common.codec.later_forms import SHORT_NEW_VIEW_BOUND, ShortNewView, add_later_forms
 from tests.unit.common.net.ends import NEW, RELEASE_0_4, RELEASE_0_5, WITHOUT_ALPN, End
 
 LATER = ("bft/16", "bft/15")
@@ -183,12 +183,13 @@ async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_ha
 # --- a newer message type
 
 
-async def test_upgraded_peers_can_exchange_and_verify_a_newer_message_type(directory):
+async def test_upgraded_peers_can_exchange_and_verify_a_newer_message_type(directory, monkeypatch):
     async with pair(directory, NEW, NEW) as (dialler, listener):
         statement = short_new_view(dialler)
         dialler.say(encode_frame(statement))
         await until(lambda: listener.frames)
     cluster = listener.config.cluster
+    monkeypatch.setitem(vars(listener.limits), "peer", {**listener.limits.peer, **SHORT_NEW_VIEW_BOUND})
     authenticator = Authenticator(cluster.domain, cluster.replica_keys, listener.limits)
     assert authenticator.open_peer(0, *listener.frames[0]) == statement
     assert authenticator.verifications == 1

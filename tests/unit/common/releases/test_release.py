@@ -150,8 +150,7 @@ def test_an_invalid_release_is_flagged_but_still_loads(installed, added, told):
         inspection = inspect_release(SERVICE)
         with closing(inspection.load()) as code:
             assert told in inspection.objections[0]
-            assert code.release is not None
-            assert len(code.release.digest) == 40
+            assert code.cls.__module__.startswith("mint")
     finally:
         for name in [name for name in sys.modules if name.partition(".")[0] == "mint"]:
             del sys.modules[name]

@@ -106,8 +106,9 @@ def run(job: Job, report: Report) -> None:
         except CodeInDoubt as doubt:
             _compare(job, report, _own_decisions(job, doubt), doubt.seq)
     except CodeInDoubt as doubt:
-        raise EnvironmentFailure(
-            f"other replicas state that they executed batch {doubt.seq} with other code"
+        raise ServiceError(
+            f"the trial cannot run, because other replicas state that they executed batch {doubt.seq} with other code "
+            "than yours; run `bft doctor`, and try again once your replica has their override"
         ) from doubt
     except ChildFailed as error:
         raise ServiceError(f"{error.reason} while the trial was working on the copy of the state; try again") from error

@@ -6,7 +6,7 @@ import pytest
 
 from bft.common.proofs.journal import verify_batch
 from bft.common.releases.release import Release
-from bft.errors import EnvironmentFailure, ServiceError
+from bft.errors import ServiceError
 from bft.execution.governance.releases import Override
 from bft.execution.journal.entries import JournalEntry
 from bft.ops.progress import ignore
@@ -231,5 +231,5 @@ def test_the_trial_follows_the_override_of_the_members_own_replica(tmp_path):
 
 def test_the_trial_does_not_follow_the_override_of_other_replicas(tmp_path):
     cluster, fix = crashed_and_overridden(tmp_path)
-    with pytest.raises(EnvironmentFailure, match="other replicas state"):
+    with pytest.raises(ServiceError, match="other replicas state"):
         run(job_for(cluster, fix)._replace(own_key=cluster.config.replica_keys[2]), ignore)

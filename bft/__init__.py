@@ -12,7 +12,7 @@ Use `connect` to create a `Client`::
 from importlib import import_module
 from typing import Final
 
-__version__: Final = "0.6.0"
+__version__: Final = "0.7.0.dev0"
 
 
 def __getattr__(name: str) -> object:

@@ -68,10 +68,10 @@ test-other-python: $(READY) $(OTHER)-tests/.deps ## Run the quick and the costly
 	@COVERAGE_CORE=sysmon COVERAGE_FILE=build/.coverage $(MAKE) test-all PY=$(OTHER)-tests/bin/python \
 	  ARGS='$(WITHOUT_E2E) --cov=bft --cov=crypto --cov-branch --cov-report=json:build/coverage.json $(ARGS)'
 
-old-release: $(READY) ## Install release 0.5.0 from the repository's history into the cache, for the upgrade test
+old-release: $(READY) ## Install release 0.6.0 from the repository's history into the cache, for the upgrade test
 	@$(PY) -m tests.upgrade.releases
 
-test-upgrade: old-release ## Upgrade real clusters of 0.5.0 under load, with UPGRADE_ROUNDS=3 rollbacks, and check that no call fails (at most 10 minutes each)
+test-upgrade: old-release ## Upgrade real clusters of 0.6.0 under load, with UPGRADE_ROUNDS=3 rollbacks, and check that no call fails (at most 10 minutes each)
 	@UPGRADE_ROUNDS=$(UPGRADE_ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_old_release.py -m slow
 
 release-check: $(READY) ## Run everything that CI omits and print a summary, skipping the steps that have passed; ARGS='mutants spec' selects steps

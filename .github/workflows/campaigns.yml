@@ -24,9 +24,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11" # for the previous release
-      - uses: actions/setup-python@v6
-        with:
           python-version-file: .python-version
       - uses: actions/setup-node@v6
         with:

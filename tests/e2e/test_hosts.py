@@ -16,15 +16,8 @@ from tests.e2e import till
 from tests.e2e.harness import ROOT, ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.e2e.wheels import build_wheel, install_wheel
-from tests.outside.hosts.machines import PYTHON, Network, kill, network_in, offer_wheels
-from tests.upgrade.releases import (
-    OLD_PYTHON,
-    OLD_VERSION,
-    SWITCHED_EXECUTION,
-    old_release,
-    set_execution,
-    unpack_old_sources,
-)
+from tests.outside.hosts.machines import Network, kill, network_in, offer_wheels
+from tests.upgrade.releases import OLD_VERSION, SWITCHED_EXECUTION, old_release, set_execution, unpack_old_sources
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(2400)]
 
@@ -323,20 +316,18 @@ def test_a_cluster_of_the_old_release_is_upgraded_and_rolled_back_without_a_fail
     network.boot(*HOSTS)
     checkout = network.home / "old"
     unpack_old_sources(checkout)
-    offer_wheels((checkout / "deploy/requirements.lock").read_text(), OLD_PYTHON)
+    offer_wheels((checkout / "deploy/requirements.lock").read_text())
     init = commands("Four machines")[0]
     old_path = f"PATH={old_release().script.parent}:$PATH"
     network.type(f"{old_path} {init}")
     set_execution(network.home / "prod", SWITCHED_EXECUTION)
-    network.type(f"{old_path} old/deploy/install.sh prod --new")
+    network.type(f"{old_path} {INSTALL} --new")
     assert running_versions(network) == {OLD_VERSION}
 
     with beside_a_writer(network):
         for block, version in [(0, bft.__version__), (1, OLD_VERSION), (0, bft.__version__), (2, bft.__version__)]:
             follow(network, "A new version of bft", block)
             assert running_versions(network) == {version}
-            python = OLD_PYTHON if version == OLD_VERSION else PYTHON
-            assert as_root(network, 1, "/opt/bft/current/bin/python --version").startswith(f"Python {python}.")
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The real release 0.5.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
+"""The real release 0.6.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
 
 import itertools
 import os

@@ -14,7 +14,7 @@ from tests.e2e.shop import SERVICE, ShopCode, call
 from tests.helpers.programs import skip_unless_required
 from tests.helpers.releases import release_of
 from tests.upgrade.mixed_cluster import PATIENT
-from tests.upgrade.releases import MissingHistory, Release, old_release
+from tests.upgrade.releases import UNCONFINED_VERSION, MissingHistory, Release, old_release
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 
@@ -24,7 +24,7 @@ FROM_A_SET = "list(set([8, 1, 16, 3]))[0]"  # 8 in the order of the hashes, and 
 @pytest.fixture
 def old(code: ShopCode) -> Release:
     try:
-        return old_release().with_service(code.directory)
+        return old_release(UNCONFINED_VERSION).with_service(code.directory)
     except MissingHistory as error:
         skip_unless_required(str(error))
 

@@ -16,7 +16,7 @@ from tests.e2e.transcript import Transcript
 from tests.golden.executions import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import Status, status_at
-from tests.upgrade.releases import NEW, ROOT, SWITCHED_EXECUTION, Release, old_python, set_execution, unpack_old_sources
+from tests.upgrade.releases import NEW, ROOT, SWITCHED_EXECUTION, Release, set_execution, unpack_old_sources
 from tests.upgrade.workloads import Workload
 
 _PAGE: Final = ROOT / "docs" / "CHANGELOG.md"
@@ -33,7 +33,7 @@ _POLICIES: Final = {
 
 
 def follow(old: Release, workload: Workload, folder: Path) -> None:
-    section = _PAGE.read_text().partition("### Upgrading from 0.5\n")[2].partition("\n### ")[0]
+    section = _PAGE.read_text().partition("### Upgrading from 0.6\n")[2].partition("\n##")[0]
     blocks = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     code = folder / "code"
     shutil.copytree(Path(depot.__file__).parent, code / "depot")
@@ -73,7 +73,7 @@ def _install_old_release(page: Transcript, code: Path) -> None:
     path = ENVIRONMENT["PATH"]
     for member in _MEMBERS:
         page.run(
-            f"{member}$ {old_python()} -m venv --without-pip venv\n"
+            f"{member}$ {sys.executable} -m venv --without-pip venv\n"
             f"{member}$ export PATH=$PWD/venv/bin:{path} PYTHONPATH={code}\n"
             f"{member}$ {sys.executable} -m pip --python venv install --no-compile ../old\n"
         )

@@ -21,7 +21,7 @@ _STOP_MAX_S: Final = 150
 
 
 class Load:
-    """Each release runs a gateway and programs/clients.py.  A client is named as in `0.5.0/sdk` or `0.5.0/gateway`."""
+    """Each release runs a gateway and programs/clients.py.  A client is named as in `0.6.0/sdk` or `0.6.0/gateway`."""
 
     def __init__(self, workload: Workload, folder: Path, pause_s: float) -> None:
         self.sdks: list[str] = []

@@ -1,7 +1,6 @@
 """Today's code and earlier releases, each run as a separate program.
 
-An earlier release comes from the repository's history, and is installed once into the user's cache, under the oldest
-Python that it supports.  An upgrade to today's code therefore changes the Python too.
+An earlier release comes from the repository's history, and is installed once into the user's cache.
 `python -m tests.upgrade.releases` does that ahead of the tests.
 """
 
@@ -19,16 +18,17 @@ import bft
 from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import found_again
 
-OLD_VERSION: Final = "0.5.0"
-OLD_PYTHON: Final = "3.11"
-OLD_EXECUTION: Final = 5  # the newest version of execution that the old release knows
+OLD_VERSION: Final = "0.6.0"
+OLD_EXECUTION: Final = 6  # the newest version of execution that the old release knows
 SWITCHED_EXECUTION: Final = min(OLD_EXECUTION, NEWEST - 1)  # the newest of these from which today's code can switch
 BRIDGE_VERSION: Final = "0.4.0"  # the last release that runs the retired versions of execution
+UNCONFINED_VERSION: Final = "0.5.0"  # the last release that founds a cluster with an unconfined service
 ROOT: Final = Path(__file__).resolve().parents[2]
 PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases run these
 
 _COMMITS: Final = {
-    OLD_VERSION: "7b273a33b0bd7482d606d172cf8b1c34b44100cb",
+    OLD_VERSION: "a7465fdb1cf2636cb408eb08ee20462ff7654acc",
+    UNCONFINED_VERSION: "7b273a33b0bd7482d606d172cf8b1c34b44100cb",
     BRIDGE_VERSION: "6713bd883598add36fdd97221a0ec9b78a47216d",
 }
 _LOCK: Final = "deploy/requirements-dev.lock"  # the only lock that includes the gateways' dependencies
@@ -37,7 +37,7 @@ _COMMAND_MAX_S: Final = 240
 
 
 class MissingHistory(Exception):
-    """An earlier release cannot be installed, because its commit or its Python is not available."""
+    """An earlier release cannot be installed, because its commit is not available."""
 
 
 @dataclass(frozen=True)
@@ -102,7 +102,7 @@ def old_release(version: str = OLD_VERSION) -> Release:
     """Return an earlier release, and install it first if necessary.  Raises MissingHistory."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "bft"
     cache.mkdir(parents=True, exist_ok=True)
-    name = f"release-{_COMMITS[version][:8]}-python{OLD_PYTHON}"
+    name = f"release-{_COMMITS[version][:8]}-{sys.implementation.cache_tag}"
     environment = cache / name
     python = environment / "bin" / "python"
     ready = environment / ".ready"
@@ -117,15 +117,6 @@ def old_release(version: str = OLD_VERSION) -> Release:
     return release
 
 
-def old_python() -> str:
-    """Return the interpreter for earlier releases.  Raises MissingHistory."""
-    name = f"python{OLD_PYTHON}"
-    found = shutil.which(name, path=os.defpath) or shutil.which(name)  # a shim of pyenv on PATH may refuse to run
-    if found is None:
-        raise MissingHistory(f"cannot install an earlier release: {name} is not installed")
-    return found
-
-
 def _install(version: str, environment: Path, lock: IO[bytes]) -> None:
     def run(*command: str | Path) -> None:
         # The child inherits the lock, so that it keeps other installers out even if this process is killed.
@@ -134,7 +125,7 @@ def _install(version: str, environment: Path, lock: IO[bytes]) -> None:
     shutil.rmtree(environment, ignore_errors=True)  # the remains of an interrupted installation
     with tempfile.TemporaryDirectory() as source:
         unpack_old_sources(Path(source), version)
-        run(old_python(), "-I", "-m", "venv", "--without-pip", environment)  # Debian's has no pip of its own
+        run(sys.executable, "-I", "-m", "venv", "--without-pip", environment)
         install = (*_PIP, "--python", environment, "install")
         run(*install, "--no-compile", "--no-deps", "--require-hashes", "--requirement", Path(source, _LOCK))
         run(*install, "--no-deps", "--no-build-isolation", source)

@@ -1,4 +1,4 @@
-"""The life of a cluster that release 0.5.0 founds, and that today's code takes over."""
+"""The life of a cluster that release 0.6.0 founds, and that today's code takes over."""
 
 import json
 import shutil
@@ -157,7 +157,7 @@ def _finish_load(mixed: MixedCluster, load: Load) -> None:
 
 
 class OldFiles:
-    """Files that 0.5.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
+    """Files that 0.6.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
 
     def __init__(self, old: Release, new: Release, workload: Workload, cluster: Path, folder: Path) -> None:
         self._old = old

@@ -24,6 +24,7 @@ from bft.errors import ApplicationError, BftError
 from bft.ops.founding.certificates import add_identity
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
+from bft.ops.running.readiness import last_message
 from bft.sim.behaviours.custom import FAILURE, BehaviourFailed
 from bft_bench.documents import RecordedOptions
 from bft_bench.emulation.network import proxied
@@ -163,8 +164,6 @@ class PbftSystem(ManagedSystem):
 
     def require_working_behaviour(self, replica: int) -> None:
         """If a custom behaviour has ended this local replica, print the traceback and raise BehaviourFailed."""
-        from bft.ops.running.readiness import last_message  # noqa: PLC0415 (a comparison with 0.5 cannot import it)
-
         lines = launcher.tail(self._replica_directory(replica) / launcher.LOG_FILE, _TRACEBACK_LINES)
         reason = last_message(lines)
         if reason.startswith(FAILURE):
@@ -245,8 +244,7 @@ class PbftSystem(ManagedSystem):
         """Create the tenants, with the roles of `default`."""
         config = load_cluster(self.directory)
         policy = policy_document(config.policy)
-        if "grants" in policy:  # 0.5, which a comparison may run, founds a cluster without access control
-            policy["grants"]["*"] = policy["grants"]["default"]
+        policy["grants"]["*"] = policy["grants"]["default"]
         self._save(replace(config, policy=read_policy(policy, "the benchmark's policy")))
         authority = CertificateAuthority.load(self.directory / "ca")
         for name in map(self.options.identity_of, range(1, self.options.identities)):

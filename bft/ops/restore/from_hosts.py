@@ -25,12 +25,11 @@ _LINES_MAX: Final = 256  # messages, and headers of files that were not asked fo
 _PIECE_BYTES: Final = 1 << 20
 _HEADER: Final = re.compile(r"file of (\d{1,15}) bytes")
 # Prints each file after a header, the backup first.  A damaged replica still provides its undamaged part.
-# During an upgrade, the host may still have bft 0.5, which has no --no-fresh and behaves as if it were given.
 _SCRIPT: Final = """\
 cd / && scratch=$(mktemp --directory /var/tmp/bft-backup-XXXXXX) || exit
 trap 'rm -rf "$scratch"' EXIT
 trap exit HUP PIPE TERM
-"$1" backup "$2" --out "$scratch/backup" $("$1" backup take --help | grep -o -e --no-fresh | sort -u) 2>&1
+"$1" backup "$2" --out "$scratch/backup" --no-fresh 2>&1
 code=$?
 [ -e "$scratch/backup" ] || exit $code
 for file in "$scratch/backup" "$3" "$2"/data/releases/*.zip; do

@@ -22,7 +22,7 @@ class ViewChange(NamedTuple):
     epoch: int
     view: View  # the one that they asked for
     time: float  # seconds since 1970
-    cause: str | None  # its label; None if f + 1 replicas name no common one; those of 0.5 name none
+    cause: str | None  # its label; None if f + 1 replicas name no common one
 
 
 def view_changes_of(statuses: Sequence[ReportedStatus], *, n: int) -> list[ViewChange]:

@@ -49,8 +49,8 @@ CURRENT: Final[ContextVar[CallStack | None]] = ContextVar("call_stack", default=
 def _depth() -> int:
     """Return the interpreter's recursion depth.  Only this error reveals it.
 
-    The number of frames is no substitute.  Python 3.11 also counts calls in C, and 3.13 and 3.14 count a hidden frame
-    for a constructor once they have specialised its call.  A service's limit would then differ between replicas.
+    The number of frames is no substitute.  Python 3.14 counts a hidden frame for a constructor once it has
+    specialised its call.  A service's limit would then differ between replicas.
     """
     try:
         setrecursionlimit(1)

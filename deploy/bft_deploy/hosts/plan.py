@@ -141,8 +141,8 @@ def check_previous(host: str, survey: Survey, *, execution: int) -> None:
         )
     if survey.previous_execution is None:
         raise EnvironmentFailure(
-            f"could not tell which versions of execution the previous version on {host} supports; it must be 0.5 or "
-            f"later, so check what `{survey.previous}/bin/bft --version` prints there"
+            f"could not tell which versions of execution the previous version on {host} supports; "
+            f"check what `{survey.previous}/bin/bft --version` prints there"
         )
     if survey.previous_execution < execution:
         raise Outdated(

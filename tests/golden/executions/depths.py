@@ -1,7 +1,7 @@
 """How deep a service may recurse: before each call into the framework, and in each function that the framework calls.
 
 A deeper call is refused with `too_deep`, so these numbers are results like any other.  They differ between versions of
-Python, and Python 3.11 counts some calls only until it has specialised the calling code.  They are therefore measured
+Python, and may depend on whether Python has specialised the calling code.  They are therefore measured
 in a new process, after a warm-up, and each Python has a recording of its own.
 """
 

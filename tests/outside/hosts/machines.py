@@ -45,13 +45,13 @@ def _images() -> Path:
     return images
 
 
-def offer_wheels(requirements: str, python: str = PYTHON) -> None:
-    """Make the packages of a requirements file available to the machines' pip, for this version of Python."""
-    done = CACHE / "wheels" / f"{sha256(requirements.encode()).hexdigest()}-{python}.done"
+def offer_wheels(requirements: str) -> None:
+    """Make the packages of a requirements file available to the machines' pip."""
+    done = CACHE / "wheels" / f"{sha256(requirements.encode()).hexdigest()}-{PYTHON}.done"
     if not done.exists():
         wanted = done.with_suffix(".txt")
         wanted.write_text(requirements)
-        options = ("--quiet", "--no-deps", "--only-binary=:all:", f"--python-version={python}", f"--dest={done.parent}")
+        options = ("--quiet", "--no-deps", "--only-binary=:all:", f"--python-version={PYTHON}", f"--dest={done.parent}")
         _run(sys.executable, "-m", "pip", "download", *options, "--requirement", wanted)
         done.touch()
 

@@ -7,7 +7,7 @@ set -euo pipefail
 programs=(
     ansible-playbook=ansible-core dpkg-scanpackages=dpkg-dev ip=iproute2 mmdebstrap=mmdebstrap systemd-nspawn=systemd-container
     curl=curl etcd=etcd-server etcdctl=etcd-client git=git node=nodejs openssl=openssl pg_ctlcluster=postgresql
-    /usr/sbin/pgbouncer=pgbouncer promtool=prometheus python3.11=python3.11 softhsm2-util=softhsm2 sqlite3=sqlite3
+    /usr/sbin/pgbouncer=pgbouncer promtool=prometheus softhsm2-util=softhsm2 sqlite3=sqlite3
     ssh=openssh-client /usr/sbin/sshd=openssh-server strace=strace
 )
 for step in "$@"; do

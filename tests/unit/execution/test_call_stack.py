@@ -73,7 +73,7 @@ def test_the_recursion_limit_does_not_depend_on_the_stack_of_the_caller(kind: by
 
 
 def test_the_recursion_limit_is_the_same_below_a_constructor_that_python_has_specialised() -> None:
-    """Since Python 3.13, such a call counts one level more than it shows frames."""
+    """Such a call counts one level more than it shows frames."""
 
     class Applied:
         def __init__(self, state: ReplicatedState, operation: bytes) -> None:

@@ -3,7 +3,7 @@
     clients.py store|typed CLUSTER GATEWAY_PORT NAME PAUSE_S RECORDS
 
 Each result is appended to the file RECORDS as a line of JSON, for the test to judge.  A call that fails ends the
-program.  Both releases run it, so it may use only the public names of 0.5.0.
+program.  Both releases run it, so it may use only the public names of 0.6.0.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Uses every type and every probe of the depot once: `tour.py CLUSTER`.
 
 Results and writes are part of the state, so replicas that disagree on any of them report a divergence at the next
-checkpoint.  Both releases run this program, so it may use only the public names of 0.5.0.
+checkpoint.  Both releases run this program, so it may use only the public names of 0.6.0.
 """
 
 import asyncio

@@ -55,7 +55,7 @@ check: $(READY) ## Check formatting, lint, types and import contracts, and that 
 	@$(BIN)/ruff format --check --quiet --output-format=concise . || { echo "run 'make format'"; exit 1; }
 	@$(BIN)/ruff check --quiet --output-format=concise .
 	@$(PY) -m mypy --no-error-summary
-	@$(BIN)/lint-imports > .venv/lint-imports.log || { cat .venv/lint-imports.log; exit 1; }
+	@$(BIN)/lint-imports tests/project/imports.toml > .venv/lint-imports.log || { cat .venv/lint-imports.log; exit 1; }
 	@$(PY) -m pytest -q tests/campaigns/mutants/test_catalogue.py > .venv/mutants.log || { cat .venv/mutants.log; exit 1; }
 	@echo 'check: clean'
 

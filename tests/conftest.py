@@ -10,8 +10,8 @@ import pytest
 from hypothesis import settings
 
 from bft.client.lies import LIES
-from bft.common.releases import importer
-from bft.common.releases.search_path import Isolation
+from bft.releases import importer
+from bft.releases.search_path import Isolation
 from tests.helpers.programs import need
 
 # Property tests are deterministic by default, so a failure means a change. HYPOTHESIS_PROFILE=explore searches.
@@ -53,7 +53,7 @@ def lies() -> Callable[[], set[str]]:
 def small_reserve() -> Iterator[None]:
     """Hundreds of replicas start in this process, and each would write 16 MiB of random bytes first."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("bft.replica.storage.disk_space.RESERVE_BYTES", 4096)
+        patch.setattr("bft.storage.disk_space.RESERVE_BYTES", 4096)
         yield
 
 

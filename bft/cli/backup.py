@@ -219,8 +219,8 @@ def _require_input(backups: Sequence[Path], archive: Path | None) -> None:
 def _describe(found: BackedUpState) -> list[str]:
     """Describe what the backups contain and what they cannot prove."""
     from bft.common.config import short_id
-    from bft.common.releases.runtime import python_version
     from bft.protocol.quorum import Quorums
+    from bft.releases.runtime import python_version
 
     config = found.config
     later = found.seq - found.checkpoint

@@ -538,7 +538,7 @@ def results_directory(out: Path | None) -> Iterator[Path]:
 
     Raises EnvironmentFailure or OSError before anything is measured.
     """
-    from bft.replica.storage.scratch import contents_of
+    from bft.storage.scratch import contents_of
 
     directory = out or Path("bench-results") / datetime.now(UTC).strftime("%Y-%m-%d-%H%M%S")
     is_new = not directory.exists()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from bft.ops.governance.approvals import Administrator
 
 type Callback = Callable[..., Any]  # the function of a command
-_REASON_BYTES_MAX: Final = 500  # duplicated from `bft.execution.governance.pending_commands`, which is slow to import
+_REASON_BYTES_MAX: Final = 500  # duplicated from `bft.governance.pending_commands`, which is slow to import
 _DAY_NS: Final = 86_400 * 10**9
 _TIMEOUT_S: Final = 30.0
 

@@ -176,7 +176,7 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
     """
     from bft.common.config.cards import Card
     from bft.common.config.policy import load_policy
-    from bft.execution.governance.versions import Versions
+    from bft.governance.versions import Versions
     from bft.ops.founding import new_cluster
 
     try:

@@ -60,7 +60,7 @@ def install(
     if delete_data and click.get_current_context().get_parameter_source("directory") is ParameterSource.ENVIRONMENT:
         raise click.UsageError("--delete-data ignores BFT_CLUSTER; specify DIR")
     require_linux()
-    from bft.replica.storage.scratch import scratch_directory
+    from bft.storage.scratch import scratch_directory
     from bft_deploy.hosts import removal
     from bft_deploy.hosts.failures import Failures
     from bft_deploy.hosts.installer import Installer

@@ -21,7 +21,7 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 @json_option
 def proposals(*, with_closed: bool, as_json: bool, target: Target) -> None:
     """Show the members' open proposals, including everything that you would sign by approving them."""
-    from bft.execution.governance.pending_commands import CommandKind
+    from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions.commands import describe_command, effects_of, identifier, reason_of, state, summary
 
     async def show(own: Administrator) -> None:

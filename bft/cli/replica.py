@@ -29,8 +29,8 @@ def run(directory: Path) -> int:
     """
     require_linux()
     from bft.ops.machines.placement import refuse_if_in_pods
-    from bft.replica import run as run_replica
-    from bft.replica.storage.first_start import Marker
+    from bft.replica.run import run as run_replica
+    from bft.storage.first_start import Marker
 
     if not Marker.of(directory).is_unused:  # the replica has been started before, possibly in a pod
         refuse_if_in_pods(directory.absolute().parent)
@@ -77,7 +77,7 @@ def check_service(service: str, directories: tuple[Path, ...], override: bool) -
     the command prints the reason and exits with 3.
     """
     require_linux()
-    import bft.replica  # noqa: F401 (the service's libraries must not have broken those of the replica)
+    import bft.replica.run  # noqa: F401 (the service's libraries must not have broken those of the replica)
     from bft.ops.needed_releases import check_loadable
 
     os.environ.pop("BFT_CLUSTER", None)  # see `run`
@@ -151,7 +151,7 @@ def override(directory: Path, digest: str, replaces: str | None) -> None:
     `bft release` to get the digest. To cancel an override, replace the release with itself.
     """
     require_linux()
-    from bft.execution.governance.versions import is_code_digest
+    from bft.governance.versions import is_code_digest
     from bft.ops import releases
 
     for name, value in (("DIGEST", digest), ("--replaces", replaces)):

@@ -53,8 +53,8 @@ def set_(values: dict[str, Any], *, valid_ns: int, reason: str, target: Target) 
 
     Lowering the history limit permanently removes old history. Lowering the lease limit does not end existing leases.
     """
-    from bft.execution.governance.pending_commands import CommandKind
-    from bft.execution.governance.settings import encode_settings
+    from bft.governance.pending_commands import CommandKind
+    from bft.governance.settings import encode_settings
 
     for key, value in values.items():
         if type(value) is not int or value < 0:

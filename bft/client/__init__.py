@@ -2,7 +2,7 @@
 
 `protocol` sends and retries requests, with the timeouts of `_retry`, and compares the replies.  `store` and `typed`
 make the calls to a service.  The blocking client is in `bft.sync`, and the admin calls are in `bft.client.admin`.
-The SDK may import `bft.common` and the folders below it, but no code that only a replica needs.
+The SDK may import `bft.common` and the folders below it, except `bft.consensus`.
 
 `__all__` is the public API, which applications access as `bft.NAME`. It includes every type that appears in a signature
 and every error that an application may need to catch. All modules except `admin` are private, even those whose names

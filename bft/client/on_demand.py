@@ -20,7 +20,7 @@ from bft.common.proofs.event_receipt import EventReceipt, VerifiedEvent
 from bft.common.proofs.journal_path import JournalPath
 from bft.common.proofs.receipt import Receipt, Verified
 from bft.common.proofs.state_proof import ProvenState, StateProof
-from bft.execution.journal.records import JournalEvent
+from bft.journal.records import JournalEvent
 from bft.kv import operations  # noqa: F401 (it has no public names)
 
 __all__ = [

@@ -1,5 +1,5 @@
-"""What at least two higher folders use: the wire `codec`, `config` files, `net`, `proofs` and a service's `releases`.
+"""What clients and replicas both use: the wire `codec`, `config` files, `net` and `proofs`.
 
-A module that only one folder uses belongs in that folder.  This package may import `bft.execution` and the folders
-below it, except `bft.service`.
+A module that only one folder uses belongs in that folder.  This package may import `bft.governance`, `bft.journal` and
+the folders below them, except `bft.consensus` and `bft.service`.
 """

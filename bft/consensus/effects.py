@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from bft.consensus.scheduling.cost import Tenant
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import (
     Authenticated,
     Batch,

@@ -4,8 +4,8 @@ from typing import final
 
 from msgspec import Struct
 
-from bft.consensus.scheduling.cost import Tenant
 from bft.consensus.scheduling.disk_guard import DiskUse
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import Authenticated, ClientKey, Digest, PeerMessage, ReplicaId, Request, Seq
 
 

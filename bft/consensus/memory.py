@@ -1,9 +1,9 @@
 """Limits on the core's memory that are derived from the parameters, including the bounds on `Replica.sizes`."""
 
 from bft.consensus.scheduling.admission import relayed_bytes_max
-from bft.consensus.scheduling.cost import batch_operations_max
 from bft.consensus.scheduling.request_pool import ENTRY_BYTES
 from bft.protocol import footprint
+from bft.protocol.cost import batch_operations_max
 from bft.protocol.parameters import Parameters
 from bft.protocol.rules.limits import MESSAGE_FOOTPRINT_BYTES
 

@@ -9,8 +9,8 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from bft.consensus.scheduling.cost import Tenant
 from bft.consensus.scheduling.disk_guard import DiskCost
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -69,9 +69,7 @@ class BatchOutcomes(Struct, frozen=True):
     requests: tuple[Authenticated[Request], ...]  # in order, omitting any left out because the batch cost too much
     outcomes: tuple[Outcome, ...]  # one for each of these requests
     tree: Tree  # over the outcomes' leaves; the journal records its root, and the replies prove against it
-    surpluses: tuple[
-        tuple[Tenant, int], ...
-    ]  # for each request that ran for the first time (`bft.consensus.scheduling.cost`)
+    surpluses: tuple[tuple[Tenant, int], ...]  # for each request that ran for the first time (`bft.protocol.cost`)
     operations: int  # the number executed for the first time
     convicted: tuple[ReplicaId, ...] = ()  # the replicas convicted for the first time
     # The disk cost of each new request in a session, if the caller asked for it.

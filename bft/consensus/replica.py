@@ -56,13 +56,13 @@ from bft.consensus.recovery.restart import Recovery
 from bft.consensus.recovery.retransmission import Retransmission
 from bft.consensus.recovery.state_transfer import CatchUp, StateReplacement, StateServer
 from bft.consensus.replies import announce_view
-from bft.consensus.scheduling.cost import Tenant
 from bft.consensus.scheduling.disk_guard import TRANSIENT_BYTES, DiskGuard, DiskUse
 from bft.consensus.scheduling.journal_guard import JournalGuard
 from bft.consensus.timers import Deadlines, TimerKind
 from bft.consensus.view_change import ViewChanges
 from bft.consensus.voters import Voters
 from bft.protocol import footprint
+from bft.protocol.cost import Tenant
 from bft.protocol.invariants import invariant
 from bft.protocol.messages import (
     NULL_DIGEST,

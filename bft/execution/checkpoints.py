@@ -4,11 +4,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from bft.execution.state.blocks import BlockStore
-from bft.execution.state.scrub import Scrub
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.store import Store
-from bft.execution.state.transfer import answer_for
+from bft.state.blocks import BlockStore
+from bft.state.scrub import Scrub
+from bft.state.snapshot import Snapshot
+from bft.state.store import Store
+from bft.state.transfer import answer_for
 
 
 class HeldCheckpoints:
@@ -70,7 +70,7 @@ class HeldCheckpoints:
     def snapshot_at(self, seq: int) -> Snapshot | None:
         """Return the snapshot of checkpoint `seq`, or None if it is not held.
 
-        The snapshot is readable until it is released.  Its keys include their prefixes (`bft.execution.state.store`).
+        The snapshot is readable until it is released.  Its keys include their prefixes (`bft.state.store`).
         """
         return self._store.pinned.get(seq)
 

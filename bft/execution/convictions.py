@@ -5,10 +5,10 @@ Convictions only change while a batch executes, so they are the same on all corr
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from bft.execution.state.store import SystemRecords
-from bft.execution.state.system_records import SystemRecord
 from bft.protocol.messagepack import pack_strict, unpack
 from bft.protocol.messages import Authenticated, Evidence, ReplicaId, Seq
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 
 
 class Convictions(Mapping[ReplicaId, Seq]):

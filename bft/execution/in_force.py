@@ -6,18 +6,18 @@ All of this is part of the replicated state.  `RunningRelease` has what only one
 from collections.abc import Mapping
 from typing import Final
 
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.releases import Releases
-from bft.execution.governance.settings import encode_settings
-from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
-from bft.execution.state.store import Store, SystemRecords
-from bft.execution.state.system_records import SystemRecord
+from bft.governance.policy import Policy
+from bft.governance.releases import Releases
+from bft.governance.settings import encode_settings
+from bft.governance.versions import UpgradeCommand, Versions
 from bft.protocol.contract.grants import USE_SERVICE
 from bft.protocol.rules.bounds import Bounds
 from bft.protocol.rules.refusals import RefusalKind
 from bft.protocol.rules.versions import NEWEST, Rules, nearest_rules
+from bft.state.store import Store, SystemRecords
+from bft.state.system_records import SystemRecord
 
 
 class InForce:

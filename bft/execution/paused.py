@@ -9,9 +9,9 @@ replicas would go wrong alike, so `tests/golden/test_executions.py` pauses befor
 
 from typing import NamedTuple
 
-from bft.execution.journal.tree import PausedJournal
-from bft.execution.state.store import PausedStore
+from bft.journal.tree import PausedJournal
 from bft.protocol.messages import Seq
+from bft.state.store import PausedStore
 
 
 class Paused(NamedTuple):

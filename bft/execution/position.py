@@ -6,16 +6,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from bft.execution.governance.versions import FIRST, Versions
-from bft.execution.journal.entries import JournalEnd
-from bft.execution.journal.tree import edge_in
-from bft.execution.state.keyspace import KeySpace
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.store import SystemRecords
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import system_key
-from bft.execution.state.working_tree import WorkingTree
+from bft.governance.versions import FIRST, Versions
+from bft.journal.entries import JournalEnd
+from bft.journal.tree import edge_in
 from bft.protocol.rules.limits import RESTORED_FROM_NS, RESTORED_OFFSET_MAX, RESTORED_OFFSETS_APART, RESTORED_STEP_NS
+from bft.state.keyspace import KeySpace
+from bft.state.snapshot import Snapshot
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import system_key
+from bft.state.working_tree import WorkingTree
 
 _POSITION: Final = struct.Struct(">QQQLL")  # the offset, the sequence number, the time, and the versions in force
 _LOST_OFFSETS: Final = struct.Struct(">QQ")

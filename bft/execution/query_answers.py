@@ -8,7 +8,7 @@ request, and the replica answers from its state at that time, charging the clien
 
 from typing import Final
 
-from bft.consensus.scheduling.cost import Tenant
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import Digest
 from bft.protocol.parameters import Parameters
 from bft.protocol.rules.limits import RESULT_BYTES_MAX

@@ -4,25 +4,25 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from bft.execution.checkpoints import HeldCheckpoints
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.settings import decode_settings
-from bft.execution.governance.versions import Versions
 from bft.execution.in_force import InForce
-from bft.execution.journal.tree import Emitted
 from bft.execution.operations import Operations
 from bft.execution.position import Position, position_in, read_position
 from bft.execution.reads import Reads
 from bft.execution.running_release import RunningRelease
 from bft.execution.service_calls import ServiceCalls, hooks_of
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.store import PausedStore, Store
-from bft.execution.state.system_records import SystemRecord
 from bft.execution.state_fetch import StateFetch
 from bft.execution.timers import ServiceTimers
 from bft.execution.trace import Write
 from bft.execution.workspace import Workspace
+from bft.governance.policy import Policy
+from bft.governance.settings import decode_settings
+from bft.governance.versions import Versions
+from bft.journal.tree import Emitted
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messagepack import bytes_of
+from bft.state.snapshot import Snapshot
+from bft.state.store import PausedStore, Store
+from bft.state.system_records import SystemRecord
 
 
 class ReplicatedState:

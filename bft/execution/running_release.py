@@ -1,7 +1,7 @@
 """The code with which this process executes: which release the next batch needs, and whether the process has it.
 
 Nothing here is part of the replicated state, so it may differ between replicas.  It decides whether a replica executes
-a batch, and what the replica says about its releases (`bft.execution.governance.releases`).
+a batch, and what the replica says about its releases (`bft.governance.releases`).
 """
 
 from collections.abc import Callable
@@ -10,12 +10,12 @@ from functools import cache, partial
 from hashlib import sha256
 from typing import Final
 
-from bft.execution.governance.releases import Override, Place, Successor
-from bft.execution.governance.versions import UnknownVersion, UpgradeCommand
 from bft.execution.in_force import InForce
 from bft.execution.own_release import OwnRelease, ReleaseStore, encode_declarations
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
+from bft.governance.releases import Override, Place, Successor
+from bft.governance.versions import UnknownVersion, UpgradeCommand
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums

@@ -10,14 +10,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from bft.consensus.ports import Disposition
-from bft.execution.governance.ports import CertifiedClient
-from bft.execution.state.store import SystemRecords
-from bft.execution.state.system_records import SystemRecord
+from bft.governance.ports import CertifiedClient
 from bft.protocol import footprint
 from bft.protocol.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
 from bft.protocol.rules.limits import CLOSED_POSITION, RECORDED_OVERHEAD_BYTES
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 from bft_crypto.cutoffs import UNKNOWN, Validity
 from bft_crypto.names import tenant_of
 

@@ -5,10 +5,10 @@ from hashlib import sha256
 from itertools import islice
 from typing import Final
 
-from bft.execution.state.nodes import HASH_BYTES
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.store import Store
-from bft.execution.state.transfer import StateSync
+from bft.state.nodes import HASH_BYTES
+from bft.state.snapshot import Snapshot
+from bft.state.store import Store
+from bft.state.transfer import StateSync
 
 
 class StateFetch:

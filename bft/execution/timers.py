@@ -6,10 +6,10 @@ from typing import Final
 
 from bft.execution.activity import Activity
 from bft.execution.running_release import RunningRelease
-from bft.execution.state.system_records import SystemRecord
 from bft.execution.workspace import Workspace
 from bft.protocol.contract.state_machine import Context, DueTimes
 from bft.protocol.rules.limits import DUE_WORK_MAX, TIMER_EVENTS_FACTOR, TIMER_PAUSES_S
+from bft.state.system_records import SystemRecord
 
 _PAUSE: Final = struct.Struct(">BQ")  # the number of consecutive failures, and the end of the pause
 _NO_PAUSE: Final = 0, 0

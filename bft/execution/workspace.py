@@ -9,14 +9,14 @@ from bft.execution.event_log import EventLog
 from bft.execution.in_force import InForce
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
-from bft.execution.state.keyspace import KeySpace
-from bft.execution.state.store import KeySpaces, SystemRecords
-from bft.execution.state.system_records import SystemRecord
 from bft.protocol.contract.call_stack import UncountedStore, never_counted, uncounted
 from bft.protocol.contract.confined_call import CALL
 from bft.protocol.contract.grants import USE_SERVICE, Grants
 from bft.protocol.contract.state_machine import Context, ReadContext, ReadView
 from bft.protocol.rules.refusals import RefusalKind
+from bft.state.keyspace import KeySpace
+from bft.state.store import KeySpaces, SystemRecords
+from bft.state.system_records import SystemRecord
 
 
 class _Atomic:

@@ -9,8 +9,8 @@ from bft.client import Client
 from bft.client.admin import Admin
 from bft.common.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError, Timeout
-from bft.execution.governance.policy import Policy
 from bft.gateways.shared_read import SharedRead
+from bft.governance.policy import Policy
 from bft.kv.permissions import permit_keys
 from bft.protocol.contract.grants import Grants
 from bft.protocol.contract.wording import sentence_for

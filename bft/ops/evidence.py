@@ -5,8 +5,8 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, NamedTuple
 
+from bft.authenticator import Authenticator
 from bft.common.codec import Limits
-from bft.common.codec.auth import Authenticator
 from bft.common.config.replica import load_replica
 from bft.common.output_files import write_numbered
 from bft.common.proofs.envelope import Provenance
@@ -20,9 +20,9 @@ from bft.ops.progress import Report, ignore
 from bft.ops.status.observation import check_certificate, observe
 from bft.protocol.messages import Checkpoint, Evidence, ViewChange
 from bft.protocol.quorum import Quorums
-from bft.replica.storage.records import decode_records, of_epoch
-from bft.replica.storage.wal_format import Identity
-from bft.replica.storage.wal_segments import load, read
+from bft.storage.records import decode_records, of_epoch
+from bft.storage.wal_format import Identity
+from bft.storage.wal_segments import load, read
 
 
 class VerifiedEvidence(NamedTuple):

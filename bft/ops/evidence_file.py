@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
+from bft.authenticator import Authenticator
 from bft.common.codec import Limits, MessageType, encode_body
-from bft.common.codec.auth import Authenticator
 from bft.common.codec.wire import blob
 from bft.common.config import ClusterConfig
 from bft.common.proofs.envelope import FILE_BYTES_MAX, ProofFile, ProofKind, Provenance, flat_items

@@ -5,13 +5,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bft.common.config.replica import ReplicaConfig, load_replica
-from bft.common.releases.inspection import inspect_release
-from bft.common.releases.kept import find_by_digest
-from bft.common.releases.search_path import RELEASE_PATH
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.protocol.contract.loader import ServiceNotFound
+from bft.releases.inspection import inspect_release
+from bft.releases.kept import find_by_digest
+from bft.releases.search_path import RELEASE_PATH
 from bft.replica.local_releases import folders_of, inspect_installed
-from bft.replica.storage.release_note import ReleaseNote
+from bft.storage.release_note import ReleaseNote
 
 
 def check_loadable(service: str, directories: Sequence[Path], *, overriding: bool = False) -> None:

@@ -11,14 +11,14 @@ from pathlib import Path
 
 from bft.common.config import ClusterConfig
 from bft.common.config.cluster import KEY_VALUE
-from bft.common.releases.kept import KEPT_RELEASES, digests_in, find_by_digest
-from bft.common.releases.release import Release, find_source
 from bft.errors import ConfigurationError
-from bft.execution.governance.policy import Policy, Rule
+from bft.governance.policy import Policy, Rule
 from bft.ops.progress import Report
 from bft.protocol.contract.grants import USE_SERVICE
 from bft.protocol.contract.users import ACT_FOR_USERS
 from bft.protocol.values.declarations import Declarations
+from bft.releases.kept import KEPT_RELEASES, digests_in, find_by_digest
+from bft.releases.release import Release, find_source
 from bft_crypto.names import OWNER, member_of
 
 

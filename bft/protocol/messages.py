@@ -35,7 +35,7 @@ _PREPARE_BYTES: Final = 182  # the same for a PREPARE, including its header
 class Authenticated[M_co](Struct, frozen=True, dict=True, weakref=True):
     """A statement whose signature, and all nested signatures, have been verified or were created locally.
 
-    Only ``bft.common.codec.auth`` and a ``Signer`` construct this type, so the core only has to check what a statement
+    Only ``bft.authenticator`` and a ``Signer`` construct this type, so the core only has to check what a statement
     means.
     """
 

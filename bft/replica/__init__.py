@@ -1,11 +1,7 @@
-"""One replica as a process: its `rounds` around the core, its `storage` (the WAL and the state), and `monitoring`.
+"""One replica as a process: its `rounds` around the core, and its `monitoring`.
 
-`node` connects them to real sockets, files and clocks.  This package may import `bft.common` and the folders below it,
-except `bft.service`.  It never imports the SDK.
+`node` connects them to real sockets, files and clocks, and `run` is the life of the process.  This package may import
+`bft.storage` and the folders below it, except `bft.service`.  It never imports the SDK.
+
+Importing the package loads nothing, so that a tool can use one of its modules without the whole server.
 """
-
-import bft.replica.logs  # noqa: F401 (imported first, because it controls what structlog loads)
-from bft.replica.node import Node
-from bft.replica.run import run
-
-__all__ = ["Node", "run"]

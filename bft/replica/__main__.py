@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 
 from bft.errors import ExitCode
-from bft.replica import run
+from bft.replica.run import run
 
 if __name__ == "__main__":
     if len(sys.argv) != 2:

@@ -12,8 +12,8 @@ from bft.protocol.messages import CheckpointCertificate, Seq
 from bft.replica import logs
 from bft.replica.monitoring.spare_time import SpareTime
 from bft.replica.rounds.saves import Saves
-from bft.replica.storage.directory import DataDirectory
-from bft.replica.storage.disk_space import DiskFull
+from bft.storage.directory import DataDirectory
+from bft.storage.disk_space import DiskFull
 
 _log = logs.OWN
 

@@ -9,10 +9,10 @@ from bft.consensus.scheduling.disk_guard import DiskUse, room_of, should_defragm
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import DiskRoom
 from bft.replica import logs
-from bft.replica.storage.defragmentation import NotDefragmented
-from bft.replica.storage.directory import DataDirectory
-from bft.replica.storage.disk_space import DiskFull
-from bft.replica.storage.snapshot import SnapshotStore
+from bft.storage.defragmentation import NotDefragmented
+from bft.storage.directory import DataDirectory
+from bft.storage.disk_space import DiskFull
+from bft.storage.snapshot import SnapshotStore
 
 _TURN_S: Final = 0.5
 _RETRY_S: Final = 2.0  # after this time a full disk may have free space

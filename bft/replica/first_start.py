@@ -12,10 +12,10 @@ from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_be
 from bft.common.proofs.first_start import FirstStartOrder
 from bft.protocol.messages import Seq
 from bft.replica import logs
-from bft.replica.storage.directory import DirectoryLock
-from bft.replica.storage.files import rename, stopping_on_error, sync_directory
-from bft.replica.storage.first_start import Marker, Volume
-from bft.replica.storage.wal import FileWal
+from bft.storage.directory import DirectoryLock
+from bft.storage.files import rename, stopping_on_error, sync_directory
+from bft.storage.first_start import Marker, Volume
+from bft.storage.wal import FileWal
 from bft_crypto.verifier import verify
 
 _log = logs.OWN

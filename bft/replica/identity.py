@@ -16,7 +16,7 @@ from bft.common.net.watched_files import WatchedFiles
 from bft.common.quantities import time_text
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure
 from bft.replica import logs
-from bft.replica.storage.files import create_in_memory
+from bft.storage.files import create_in_memory
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, InvalidCertificate, Role, verify_issued
 from bft_crypto.keys import InvalidKey, PrivateKey

@@ -28,9 +28,9 @@ from bft.replica.monitoring.timeline import Timeline
 from bft.replica.recovery import require_executable
 from bft.replica.release_keeper import ReleaseKeeper
 from bft.replica.rounds.rounds import PausedRounds
-from bft.replica.storage.directory import DataDirectory, DirectoryLock, Recovered
-from bft.replica.storage.first_start import Marker
-from bft.replica.storage.wal_format import Identity
+from bft.storage.directory import DataDirectory, DirectoryLock, Recovered
+from bft.storage.first_start import Marker
+from bft.storage.wal_format import Identity
 
 type StateFactory = Callable[[StateMachine], ReplicatedState]
 

@@ -10,18 +10,18 @@ from typing import Final
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.replica import Durability, ReplicaConfig
-from bft.common.releases.importer import COPY_PREFIX, LoadedService
-from bft.common.releases.inspection import Inspection, StoreAttributes, inspect_release
-from bft.common.releases.kept import KEPT_RELEASES, START_RELEASE, digests_in, find_by_digest, keep, kept_at
-from bft.common.releases.release import Release, find_release
-from bft.common.releases.search_path import RELEASE_PATH, Isolation, release_path
 from bft.errors import ConfigurationError
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import Context, StateMachine
 from bft.protocol.contract.store_hooks import StoreHooks
 from bft.protocol.invariants import invariant
 from bft.protocol.rules.versions import nearest_rules
-from bft.replica.storage.release_note import ReleaseNote
+from bft.releases.importer import COPY_PREFIX, LoadedService
+from bft.releases.inspection import Inspection, StoreAttributes, inspect_release
+from bft.releases.kept import KEPT_RELEASES, START_RELEASE, digests_in, find_by_digest, keep, kept_at
+from bft.releases.release import Release, find_release
+from bft.releases.search_path import RELEASE_PATH, Isolation, release_path
+from bft.storage.release_note import ReleaseNote
 
 
 class _NoService(StateMachine):

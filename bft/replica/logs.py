@@ -10,27 +10,21 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-# If rich is installed, structlog loads it for tracebacks that we do not want, which costs 4 MiB in each replica.
-if "rich" not in sys.modules:
-    sys.modules["rich"] = None  # type: ignore[assignment]  # `import rich` fails until this is deleted
-    import structlog
-
-    del sys.modules["rich"]
 import structlog
 from structlog.typing import EventDict, Processor
 
 from bft.common.config.replica import LOG_FILE, OLDER_LOG_SUFFIX
 from bft.common.escaping import plain
-from bft.common.releases.service_output import Line, Receiver, receiving
 from bft.execution.activity import Activity
+from bft.releases.service_output import Line, Receiver, receiving
+from bft.storage import log
 
 LOG_BYTES_MAX: Final = 16 << 20
 _SIZE_CHECK_S: Final = 0.1
 _OWN_LIBRARIES: Final = frozenset(["aiohttp", "asyncio", "bft"])  # the replica's users of `logging`
 _LEVELS: Final = (logging.CRITICAL, logging.ERROR, logging.WARNING, logging.INFO, logging.DEBUG)
 
-#: The only logger of a replica.  In a process that has not called `to_stderr`, it follows structlog's configuration.
-OWN: Final = structlog.get_logger()
+OWN: Final = log.OWN
 COMMON_FIELDS: Final[dict[str, object]] = {}  # in every line
 
 

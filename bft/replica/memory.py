@@ -14,17 +14,17 @@ from bft.consensus.memory import answer_bytes_max, early_proposal_bytes_max, siz
 from bft.consensus.scheduling.admission import TENANTS
 from bft.execution.query_answers import query_bytes_max
 from bft.execution.sessions import session_bytes_max
-from bft.execution.state.blocks import CACHE_BYTES_MAX
-from bft.execution.state.garbage import WAITING_BYTES_MAX
-from bft.execution.state.working_tree import HOT_BYTES_MAX
 from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
 from bft.protocol.rules.limits import MESSAGE_FOOTPRINT_BYTES, OPERATION_WORK_MAX, RECORDED_BYTES_MAX, RESULT_BYTES_MAX
 from bft.protocol.rules.prices import RESULT_BYTE_COST, SMALL
 from bft.replica.rounds.accounts import clients_bytes_max, peers_bytes_max
 from bft.replica.rounds.outgoing import LATE_BYTES_MAX, SYNCS_MAX
-from bft.replica.storage.block_file import COMMIT_BYTES
-from bft.replica.storage.wal import SEGMENT_BYTES
+from bft.state.blocks import CACHE_BYTES_MAX
+from bft.state.garbage import WAITING_BYTES_MAX
+from bft.state.working_tree import HOT_BYTES_MAX
+from bft.storage.block_file import COMMIT_BYTES
+from bft.storage.wal import SEGMENT_BYTES
 
 # The interpreter with the libraries takes 47 MiB.  The caches of keys and certificates, the lists of revoked
 # certificates and the members' proposals have fixed limits.

@@ -15,12 +15,12 @@ from typing import Final, NamedTuple, NoReturn
 from bft import __version__
 from bft.common.config.replica import ReplicaConfig
 from bft.common.net.log_output import drain_output
-from bft.common.releases.inspection import Inspection
 from bft.errors import EnvironmentFailure
+from bft.releases.inspection import Inspection
 from bft.replica.identity import IdentityFiles
 from bft.replica.rounds.rounds import PausedRounds
-from bft.replica.storage.directory import DirectoryLock
-from bft.replica.storage.files import create_in_memory
+from bft.storage.directory import DirectoryLock
+from bft.storage.files import create_in_memory
 
 # Its value is bft's version, followed by the descriptors of the memory file, the lock and `_PORTS`.  A later version
 # of bft may have been installed in the meantime, which only closes the descriptors.

@@ -13,8 +13,8 @@ from typing import Any, Final
 from msgspec import to_builtins
 from msgspec.structs import replace
 
+from bft.authenticator import Authenticator
 from bft.common.codec import Begin, EpochProofs, Examine, Limits, encode_frame
-from bft.common.codec.auth import Authenticator
 from bft.common.codec.signer import KeySigner, VerifiedStatements
 from bft.common.config.replica import ReplicaConfig
 from bft.common.config.status import ReportedStatus
@@ -23,20 +23,19 @@ from bft.common.net.schedule import Schedule
 from bft.common.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.common.proofs.state_proof import StateProof
-from bft.common.releases.runtime import runtime_of
 from bft.consensus import effects as fx
 from bft.consensus.effects import Effect
 from bft.consensus.events import DiskMeasured, Event, Start, TransferLeadership
 from bft.consensus.replica import Replica
-from bft.consensus.scheduling.cost import UNIT_NS
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.pending_commands import PendingCommand
-from bft.execution.journal.notes import origin_of
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.snapshot import Snapshot
 from bft.execution.trace import BatchTrace, Tracer
+from bft.governance.pending_commands import PendingCommand
+from bft.journal.notes import origin_of
+from bft.protocol.cost import UNIT_NS
 from bft.protocol.messages import Authenticated, CheckpointCertificate, DiskRoom, Request, Seq
 from bft.protocol.parameters import SECOND
+from bft.releases.runtime import runtime_of
 from bft.replica import logs
 from bft.replica.allocator import FreeMemory
 from bft.replica.disk import DataDisk
@@ -59,10 +58,11 @@ from bft.replica.rounds.prober import PROBE_INTERVAL_NS
 from bft.replica.rounds.rounds import Rounds
 from bft.replica.scrub import Scrubber
 from bft.replica.service_watch import ServiceWatch
-from bft.replica.storage.directory import Recovered
-from bft.replica.storage.journal import log_dropped
-from bft.replica.storage.recent_results import RecentResults
 from bft.replica.warning_log import WarningLog
+from bft.state.snapshot import Snapshot
+from bft.storage.directory import Recovered
+from bft.storage.journal import log_dropped
+from bft.storage.recent_results import RecentResults
 from bft_crypto.verifier import verify
 
 type ReplicaFactory = Callable[..., Replica]  # takes the same arguments as Replica

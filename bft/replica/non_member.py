@@ -30,10 +30,10 @@ from bft.common.net.remote import Remote
 from bft.common.proofs.changes import approved_change
 from bft.common.proofs.epochs import Epochs
 from bft.errors import BftError, InvalidMessage, Removed
-from bft.execution.governance.pending_commands import PendingCommand
-from bft.execution.governance.releases import Runs
-from bft.execution.governance.roll_call import ready_statement
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.releases import Runs
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import Versions
 from bft.protocol.messages import Authenticated, Request
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST

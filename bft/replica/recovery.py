@@ -4,16 +4,16 @@ from bft.common.config import ClusterConfig
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.replica import ReplicaConfig
 from bft.errors import DataDirectoryError, ForeignDataError, Outdated
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.running_release import Readiness
+from bft.governance.versions import Versions
 from bft.protocol.messages import GENESIS
 from bft.protocol.rules.versions import OLDEST
 from bft.replica import logs
 from bft.replica.rounds.rounds import PausedRounds, Rounds
-from bft.replica.storage.backup import read_genesis
-from bft.replica.storage.directory import DataDirectory, Recovered
-from bft.replica.storage.snapshot import Saved, SnapshotStore
+from bft.storage.backup import read_genesis
+from bft.storage.directory import DataDirectory, Recovered
+from bft.storage.snapshot import Saved, SnapshotStore
 
 _log = logs.OWN
 

@@ -7,15 +7,15 @@ from msgspec.structs import replace
 
 from bft.common.config.status import ApprovedTerms, ReleaseStatus
 from bft.errors import ServiceError
-from bft.execution.governance.versions import Versions
 from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.running_release import Readiness
+from bft.governance.versions import Versions
 from bft.protocol.messages import Seq
 from bft.protocol.rules.versions import NEWEST
 from bft.replica import logs
 from bft.replica.local_releases import LocalReleases
-from bft.replica.storage.release_note import Declared, ReleaseNote, refusal_for
+from bft.storage.release_note import Declared, ReleaseNote, refusal_for
 
 _log = logs.OWN
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from bft.authenticator import Authenticator
 from bft.common.codec import AskReady, Limits, MessageType, encode_frame
-from bft.common.codec.auth import Authenticator
 from bft.common.codec.signer import KeySigner
 from bft.common.config import ClusterConfig, ReplicaEntry
 from bft.common.config.first_values import first_values
@@ -21,10 +21,10 @@ from bft.common.net.connection import ConnectionSettings, TlsConnection
 from bft.common.net.tcp import explain
 from bft.common.proofs.changes import MemberChange
 from bft.errors import InvalidMessage
-from bft.execution.governance.pending_commands import PendingCommand
-from bft.execution.governance.releases import Runs, subject_of
-from bft.execution.governance.roll_call import Spans, ready_statement
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.releases import Runs, subject_of
+from bft.governance.roll_call import Spans, ready_statement
+from bft.governance.versions import Versions
 from bft.protocol.messages import Authenticated, Digest, Request
 from bft.replica.identity import OwnIdentity
 from bft.replica.warning_log import WarningLog

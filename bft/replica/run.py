@@ -17,19 +17,19 @@ from typing import Any, Final
 
 import uvloop
 
+import bft.storage.log  # noqa: F401 (imported first, because it controls what structlog loads)
 from bft.common import loaded_modules
 from bft.common.config.replica import ReplicaConfig, load_replica
 from bft.common.net.log_output import protect_output
 from bft.common.net.tcp import allow_open_files
 from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
-from bft.common.releases.release import top_level_of
-from bft.common.releases.search_path import RELEASE_PATH, imported_neighbours
 from bft.consensus.replica import Replica
 from bft.errors import BftError, ExitCode, Outdated, ServiceError, StorageFailure
-from bft.execution.governance.versions import UnknownVersion
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.blocks import StateDamage
+from bft.governance.versions import UnknownVersion
 from bft.protocol.contract.loader import ServiceNotFound
+from bft.releases.release import top_level_of
+from bft.releases.search_path import RELEASE_PATH, imported_neighbours
 from bft.replica import logs
 from bft.replica.allocator import keep_large_blocks, return_free_pages
 from bft.replica.first_start import begin_volume, prepare_volume
@@ -41,10 +41,11 @@ from bft.replica.next_process import Handover, Invocation
 from bft.replica.node import Node, ReplicaFactory
 from bft.replica.non_member import NonMember, removed
 from bft.replica.service_watch import STACK_SIGNAL
-from bft.replica.storage.directory import note_lost
-from bft.replica.storage.repair import ASIDE
-from bft.replica.storage.snapshot import DAMAGE_REPORT, report_damage
-from bft.replica.storage.wal import FileWal
+from bft.state.blocks import StateDamage
+from bft.storage.directory import note_lost
+from bft.storage.repair import ASIDE
+from bft.storage.snapshot import DAMAGE_REPORT, report_damage
+from bft.storage.wal import FileWal
 from bft_crypto.keys import destroy_key
 
 # The WAL's writer thread needs the interpreter after each system call.  With the default of 5 ms the thread would wait

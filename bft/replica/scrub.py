@@ -5,7 +5,7 @@ import time
 from typing import Final
 
 from bft.execution.replicated_state import ReplicatedState
-from bft.replica.storage.snapshot import SnapshotStore
+from bft.storage.snapshot import SnapshotStore
 
 _SLICE_S: Final = 0.001  # elapsed time between two rounds, not CPU time, because a block may come from the disk
 _PAUSE_FACTOR: Final = 50  # limits the scrub to 2% of the replica's time

@@ -7,7 +7,7 @@ from typing import Any
 
 from bft.consensus.effects import Broadcast, Effect, Send
 from bft.consensus.events import ClientRequest, Event, Received
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import (
     Authenticated,
     Batch,

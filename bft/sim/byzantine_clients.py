@@ -13,8 +13,8 @@ from random import Random
 from typing import Protocol
 
 from bft import kv
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, decode_decision
-from bft.execution.governance.policy import PolicyChange
+from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
+from bft.governance.policy import PolicyChange
 from bft.protocol.messages import SERVICE_KINDS, Authenticated, ClientKey, ReplicaId, Request, RequestKind, SessionId
 from bft.sim.behaviours.base import MS
 from bft.sim.members import HOSTILE, HOSTILE_PREFIX, KEYS, TRESPASS, Members

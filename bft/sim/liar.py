@@ -22,7 +22,7 @@ from bft.consensus.events import Event, Received
 from bft.consensus.new_view import headers
 from bft.consensus.replica import Replica
 from bft.errors import InvalidMessage
-from bft.execution.governance.releases import Override, Runs
+from bft.governance.releases import Override, Runs
 from bft.protocol.messages import (
     NULL_BATCH,
     NULL_DIGEST,

@@ -10,8 +10,8 @@ from collections import defaultdict
 from typing import Final
 
 from bft.common.net.remote import Remote
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
-from bft.execution.governance.policy import Policy, Rule
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
+from bft.governance.policy import Policy, Rule
 from bft.protocol.messages import ClientKey, Digest, Seq
 from bft.protocol.rules.limits import STORE_BYTES_MAX, VALID_NS_MAX
 from bft.service import ApplicationError

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import Beginning, Parameters, Thresholds
 from bft.protocol.rules.limits import STORE_BYTES_MAX

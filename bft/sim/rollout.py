@@ -9,9 +9,9 @@ import random
 from collections.abc import Sequence
 from hashlib import sha256
 
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.releases import ReleaseCommand, encode_files
 from bft.execution.own_release import encode_declarations
+from bft.governance.pending_commands import CommandKind
+from bft.governance.releases import ReleaseCommand, encode_files
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.values.declarations import declarations_of
 from bft.sim.clients.correct import SimulatedClient

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from bft.common.config.replica import load_replica
 from bft.errors import BftError, ConfigurationError
-from bft.replica import run
+from bft.replica.run import run
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.combinators import TRIGGERS
 from bft.sim.behaviours.lie_counter import LieCounter

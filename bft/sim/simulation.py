@@ -11,9 +11,8 @@ from typing import Any
 from bft.client.protocol.collector import AcceptedOutcome
 from bft.common.codec import WatchAnswer, WatchProgress
 from bft.consensus.replica import Replica
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.settings import encode_settings
-from bft.execution.state.blocks import StateDamage
+from bft.governance.pending_commands import CommandKind
+from bft.governance.settings import encode_settings
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -59,6 +58,7 @@ from bft.sim.signatures.symbolic import Registry, Sealed, symbolic_change
 from bft.sim.small_limits import replaced
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
+from bft.state.blocks import StateDamage
 
 _JOURNAL_TIMEOUT_NS = 200 * SECOND  # two passes of the scrub, and the longest pause of the fetch
 _SETTLED_EVERY_NS = 100 * MS
@@ -211,7 +211,7 @@ class Simulation:
         """Put the run's small limits in force.  A run that has any also checks the state tree."""
         names: dict[str, object] = dict(self._first_options.constants)
         if names:
-            names["execution.state.working_tree.WorkingTree"] = CheckedTree
+            names["state.working_tree.WorkingTree"] = CheckedTree
         return replaced(names)
 
     def _violation(self, what: str) -> Violation:

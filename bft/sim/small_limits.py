@@ -28,7 +28,13 @@ SIMULATED_CODE: Final = (
     "common.net.strangers",
     "consensus",
     "execution",
+    "governance",
+    "journal",
+    "protocol.cost",
+    "protocol.pace",
+    "protocol.ration",
     "replica.rounds",
+    "state",
 )
 _KIB: Final = 1 << 10
 _SCALED: Final = 0.4  # the fraction of dense runs with small capacities
@@ -56,12 +62,12 @@ CAPACITIES: Final[dict[str, tuple[int, ...]]] = {
     "consensus.recovery.retransmission._DOUBLINGS": (1, 2),
     "execution.query_answers._COUNTED_MAX": (1,),
     "execution.query_answers._REPEATS_MAX": (1, 2),
-    "execution.journal.sizes.RUN_HASHES_MAX": (3,),  # the checker reads the hashes of a segment as one run
-    "execution.journal.kept._REMOVED_AT_ONCE": (1,),
-    "execution.journal.kept._UNPROVEN_MAX": (1, 2),
-    "execution.journal.sizes.CHUNK_BYTES": (300, 1000),
-    "execution.journal.segments._HEADS_CACHED": (1,),
-    "execution.journal.segments._SUBTREES_CACHED": (1,),
+    "journal.sizes.RUN_HASHES_MAX": (3,),  # the checker reads the hashes of a segment as one run
+    "execution.kept_journal._REMOVED_AT_ONCE": (1,),
+    "execution.kept_journal._UNPROVEN_MAX": (1, 2),
+    "journal.sizes.CHUNK_BYTES": (300, 1000),
+    "journal.segments._HEADS_CACHED": (1,),
+    "journal.segments._SUBTREES_CACHED": (1,),
     "replica.rounds.accounts.PEER_MAX": (2 * _KIB, 16 * _KIB),
     "replica.rounds.accounts.TENANTS_MAX": (4 * _KIB, 16 * _KIB),
     "replica.rounds.accounts.TENANT_MAX": (2 * _KIB, 8 * _KIB),
@@ -89,22 +95,22 @@ CAPACITIES: Final[dict[str, tuple[int, ...]]] = {
     "consensus.scheduling.disk_guard._SMALL_WRITE_BYTES": (200,),
     "consensus.scheduling.disk_guard._TENANT_BYTES": (300,),
     "consensus.scheduling.disk_guard._UNDERESTIMATED_BYTES": (50,),
-    "execution.state.blocks.CACHE_BYTES_MAX": (12 * _KIB, 32 * _KIB),
-    "execution.state.garbage.WAITING_BYTES_MAX": (80, 400),
-    "execution.state.garbage._BACKLOG_SHARE": (2,),
-    "execution.state.garbage._NAMES_MIN": (1,),
-    "execution.state.keyspace._REMEMBERED_BYTES_MAX": (4,),
-    "execution.state.remnants._CACHED_NODES_MAX": (1, 4),
-    "execution.state.remnants._SWEPT_BYTES_MIN": (1, 8 * _KIB),
-    "execution.state.remnants._UNFINISHED_MAX": (1, 2),
-    "execution.state.scrub._NAMES_AT_A_TIME": (1, 3),
-    "execution.state.store._HASHED_A_BATCH": (1, 3),
-    "execution.state.transfer._SEARCHED_BYTES_MAX": (1, 16 * _KIB),
-    "execution.state.working_tree.CHANGED_BYTES_MAX": (6 * _KIB, 12 * _KIB),
-    "execution.state.working_tree.CHANGED_NODES_MAX": (2, 4, 8),
-    "execution.state.working_tree._ADMITTED_ONE_IN": (2, 3),
-    "execution.state.working_tree._BORROWED_AHEAD_BYTES": (0, 2 * _KIB),
-    "execution.state.working_tree._HOT_KEYS_MAX": (1, 3),
+    "state.blocks.CACHE_BYTES_MAX": (12 * _KIB, 32 * _KIB),
+    "state.garbage.WAITING_BYTES_MAX": (80, 400),
+    "state.garbage._BACKLOG_SHARE": (2,),
+    "state.garbage._NAMES_MIN": (1,),
+    "state.keyspace._REMEMBERED_BYTES_MAX": (4,),
+    "state.remnants._CACHED_NODES_MAX": (1, 4),
+    "state.remnants._SWEPT_BYTES_MIN": (1, 8 * _KIB),
+    "state.remnants._UNFINISHED_MAX": (1, 2),
+    "state.scrub._NAMES_AT_A_TIME": (1, 3),
+    "state.store._HASHED_A_BATCH": (1, 3),
+    "state.transfer._SEARCHED_BYTES_MAX": (1, 16 * _KIB),
+    "state.working_tree.CHANGED_BYTES_MAX": (6 * _KIB, 12 * _KIB),
+    "state.working_tree.CHANGED_NODES_MAX": (2, 4, 8),
+    "state.working_tree._ADMITTED_ONE_IN": (2, 3),
+    "state.working_tree._BORROWED_AHEAD_BYTES": (0, 2 * _KIB),
+    "state.working_tree._HOT_KEYS_MAX": (1, 3),
 }
 
 
@@ -140,10 +146,8 @@ def _draw_constants(chance: random.Random, *, has_small_nodes: bool) -> dict[str
     drawn = _draw_half(chance, CAPACITIES)
     if has_small_nodes:
         drawn |= {path: chance.choice(values) for path, values in TREE_SHAPE.items()}
-    if (
-        "execution.state.blocks.CACHE_BYTES_MAX" in drawn
-    ):  # otherwise the changed nodes would always borrow the whole cache
-        drawn.setdefault("execution.state.working_tree._BORROWED_AHEAD_BYTES", 0)
+    if "state.blocks.CACHE_BYTES_MAX" in drawn:  # otherwise the changed nodes would always borrow the whole cache
+        drawn.setdefault("state.working_tree._BORROWED_AHEAD_BYTES", 0)
     return drawn
 
 

@@ -21,18 +21,18 @@ from pathlib import Path
 from traceback import format_exception
 from typing import Any, NamedTuple
 
-from bft.common.releases.child import in_child
-from bft.common.releases.confinement.names import ZONES
-from bft.common.releases.importer import LoadedService
-from bft.common.releases.inspection import Inspection, inspect_release
-from bft.common.releases.search_path import RELEASE_PATH
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.tree_keys import application_key
 from bft.protocol.contract.confined_call import NotDeterministic
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messagepack import pack_strict, unpack
+from bft.releases.child import in_child
+from bft.releases.confinement.names import ZONES
+from bft.releases.importer import LoadedService
+from bft.releases.inspection import Inspection, inspect_release
+from bft.releases.search_path import RELEASE_PATH
 from bft.service import StateMachine
+from bft.state.tree_keys import application_key
 from bft.testing.harness import grant, set_version
 from bft.testing.machine_zones import report_machine_zones, reported_zone
 from bft.testing.releases import name_of, saved_release

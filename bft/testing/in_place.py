@@ -15,15 +15,15 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from bft.common.releases.confinement import guards
-from bft.common.releases.confinement.lasting import Lasting
-from bft.common.releases.confinement.rewriting import compile_confined
-from bft.common.releases.confinement.sets import ordered
-from bft.common.releases.confinement.sources import SourceFile, Sources
-from bft.common.releases.confinement.used_code import UsedCode
-from bft.common.releases.confinement.utc import in_utc
 from bft.protocol.contract.confined_call import GUARDS, Confinement, path_of
 from bft.protocol.contract.state_machine import StateMachine
+from bft.releases.confinement import guards
+from bft.releases.confinement.lasting import Lasting
+from bft.releases.confinement.rewriting import compile_confined
+from bft.releases.confinement.sets import ordered
+from bft.releases.confinement.sources import SourceFile, Sources
+from bft.releases.confinement.used_code import UsedCode
+from bft.releases.confinement.utc import in_utc
 from bft.service.refusal_codes import with_nested_code
 
 

@@ -11,8 +11,8 @@ import zoneinfo
 from pathlib import Path
 from typing import Final
 
-from bft.common.releases.confinement.names import FIXED_ZONES
-from bft.common.releases.importer import COPY_PREFIX
+from bft.releases.confinement.names import FIXED_ZONES
+from bft.releases.importer import COPY_PREFIX
 
 _REPORT: Final = "bft: opened the machine's time zone "
 

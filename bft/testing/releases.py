@@ -4,10 +4,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bft.common.releases.child import in_child
-from bft.common.releases.inspection import Inspection, inspect_release
-from bft.common.releases.release import Release, find_release
 from bft.protocol.contract.state_machine import StateMachine
+from bft.releases.child import in_child
+from bft.releases.inspection import Inspection, inspect_release
+from bft.releases.release import Release, find_release
 
 _inspections: Final[dict[tuple[str, str, Path | None], Inspection]] = {}  # many tests use the same saved release
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
 
-from bft.replica.storage.block_format import _UNIT_BYTES, BLOCKS_FILE
+from bft.storage.block_format import _UNIT_BYTES, BLOCKS_FILE
 
 _BLOCK_BYTES_MAX = 4 << 20
 _ZEROS = bytes(4096)

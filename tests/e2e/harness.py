@@ -23,7 +23,7 @@ from bft.common.config.cluster import cluster_id
 from bft.common.config.settings import PROTOCOL
 from bft.consensus.effects import ViewChangeCause
 from bft.errors import BftError
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 

@@ -21,8 +21,8 @@ from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.envelope import statement_in
 from bft.common.proofs.receipt import Receipt, Voucher
 from bft.errors import ExitCode
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.policy import Policy, PolicyChange
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Policy, PolicyChange
 from bft.ops.directory import ADMINISTRATOR_KEY, local_epochs
 from bft.ops.founding import new_cluster
 from bft.ops.founding.certificates import add_identity
@@ -32,7 +32,7 @@ from bft.ops.machines import launcher
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import Request
 from bft.protocol.rules.limits import PROPOSALS_PER_MEMBER_MAX
-from bft.replica.storage.directory import begin
+from bft.storage.directory import begin
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
 from bft_crypto.digests import sha256

@@ -14,9 +14,9 @@ from typing import Final
 from bft.common.codec import Limits, MessageType, decode_body
 from bft.consensus.evidence import conflict
 from bft.protocol.messages import Proposal, Statement
-from bft.replica import run
 from bft.replica.rounds.accounts import AccountedConnection, Frame
 from bft.replica.rounds.gate import Gate
+from bft.replica.run import run
 
 FRAMES: Final = "frames"
 _HEAD: Final = struct.Struct(">IIB")

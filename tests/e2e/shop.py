@@ -5,8 +5,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bft.errors import ExitCode
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port

@@ -5,7 +5,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from bft.consensus.replica import Replica
-from bft.replica import run
+from bft.replica.run import run
 
 
 def _ignore(*_: object) -> None:

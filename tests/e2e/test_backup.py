@@ -11,12 +11,12 @@ import pytest
 
 from bft.common.config import load_cluster
 from bft.errors import ConfigurationError, ExitCode, NoQuorum
-from bft.execution.state.blocks import Blocks
 from bft.kv import stored_key
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.ops.restore.backup import back_up_replica
-from bft.replica.storage.backup import verify
+from bft.state.blocks import Blocks
+from bft.storage.backup import verify
 from tests.e2e.harness import ProcessCluster, make, set_protocol, stop
 
 pytestmark = pytest.mark.e2e

@@ -15,9 +15,9 @@ import bft
 from bft.client import ClientSettings
 from bft.common.config import load_cluster
 from bft.ops.machines import launcher
-from bft.replica.storage.block_file import COMMIT_BYTES
+from bft.storage.block_file import COMMIT_BYTES
 from tests.e2e.harness import ProcessCluster, kill, load, set_protocol, wait_until
-from tests.unit.replica.storage.snapshots import flip_last_byte_of
+from tests.unit.storage.snapshots import flip_last_byte_of
 
 pytestmark = pytest.mark.e2e
 MISSED = 1_500  # operations; many times the window below

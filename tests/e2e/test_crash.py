@@ -20,9 +20,9 @@ from bft.consensus.effects import Accepted, AcceptedAgain, CheckpointTaken, Prep
 from bft.errors import ExitCode
 from bft.ops.machines import launcher
 from bft.protocol.messages import Commit, Prepare, PrePrepare, Statement
-from bft.replica.storage import wal_segments as segments
-from bft.replica.storage.records import decode_record
-from bft.replica.storage.wal_format import PAGE, Identity, read_content
+from bft.storage import wal_segments as segments
+from bft.storage.records import decode_record
+from bft.storage.wal_format import PAGE, Identity, read_content
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, load, read_back, wait_until
 from tests.e2e.recording_replica import FRAMES, contradictions, statements
 

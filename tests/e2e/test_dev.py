@@ -385,7 +385,7 @@ def test_a_running_program_continues_after_a_restart_and_no_call_is_repeated(aut
 
 
 def test_it_starts_after_a_kill_between_a_checkpoint_and_its_save(idle: Author) -> None:
-    never_saves = "import asyncio, bft.replica.storage.snapshot as s\ns.SnapshotStore.commit = asyncio.Event().wait\n"
+    never_saves = "import asyncio, bft.storage.snapshot as s\ns.SnapshotStore.commit = asyncio.Event().wait\n"
     (idle.folder / "notes.py").write_text(never_saves + SOURCE)
     idle.start()
     with bft.sync.connect(idle.cluster.directory) as client:

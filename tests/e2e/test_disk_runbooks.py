@@ -19,7 +19,7 @@ from bft.ops.status.observation import observe
 from tests.e2e.each_member import blocks_of, by_each, restore_together
 from tests.e2e.harness import ROOT, ProcessCluster, wait_until
 from tests.e2e.transcript import Transcript
-from tests.unit.replica.storage.full_disks import fill
+from tests.unit.storage.full_disks import fill
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

@@ -22,7 +22,7 @@ from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.ops.status.observation import fetch_json, why_not_ready
-from bft.replica.storage.first_start import Marker
+from bft.storage.first_start import Marker
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until

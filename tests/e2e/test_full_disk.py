@@ -23,7 +23,7 @@ from tests.e2e.harness import (
     set_protocol,
     wait_until,
 )
-from tests.unit.replica.storage.full_disks import fill
+from tests.unit.storage.full_disks import fill
 
 pytestmark = pytest.mark.e2e
 

@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from bft.common.releases.importer import loaded
 from bft.errors import ExitCode
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.protocol.rules.versions import NEWEST
+from bft.releases.importer import loaded
 from tests.e2e.harness import ProcessCluster, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call
 from tests.helpers.releases import command_for

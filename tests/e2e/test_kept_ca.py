@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ExitCode
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port

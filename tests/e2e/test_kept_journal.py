@@ -8,9 +8,9 @@ from bft.client import connect
 from bft.common.codec import Limits
 from bft.common.proofs.epochs import load_epochs
 from bft.common.proofs.journal import read_batch, verify_checkpoint
-from bft.execution.journal.segments import Segments
+from bft.journal.segments import Segments
 from bft.protocol.messages import Outcome
-from bft.replica.storage.journal import CHECKPOINT, JournalDirectory
+from bft.storage.journal import CHECKPOINT, JournalDirectory
 from bft_crypto import merkle
 from tests.e2e.harness import ProcessCluster, kill, make, set_protocol, stop, wait_until
 

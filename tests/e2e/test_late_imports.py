@@ -25,7 +25,7 @@ PAGES = ["/healthz", "/livez", "/readyz", "/health", "/version", "/status", "/me
 COMPUTED = "a computed name"
 # `bft` loads the SDK for applications, and the loader imports the service before the replica serves.
 # Compiling the service imports a module of Python's own for each `import *`.
-IMPORTERS = ("bft", "bft.protocol.contract.loader", "bft.common.releases.confinement.sources")
+IMPORTERS = ("bft", "bft.protocol.contract.loader", "bft.releases.confinement.sources")
 IMPORTS_BY_NAME = {(module, COMPUTED) for module in IMPORTERS}
 
 

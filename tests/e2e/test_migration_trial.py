@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from bft.errors import BftError, ExitCode, NoQuorum, ServiceError
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import ignore
 from bft.ops.restore.backup import back_up_from_disks

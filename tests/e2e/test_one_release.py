@@ -11,10 +11,9 @@ import pytest
 
 import bft.sync
 from bft.client import connect
-from bft.common.releases.inspection import inspect_release
 from bft.errors import ExitCode
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.machines import launcher
@@ -23,6 +22,7 @@ from bft.ops.running.approved_code import provide
 from bft.ops.running.processes import Processes
 from bft.ops.status.observation import observe
 from bft.protocol.rules.versions import NEWEST
+from bft.releases.inspection import inspect_release
 from tests.e2e.harness import (
     ProcessCluster,
     causes_of_view_changes,

@@ -6,7 +6,7 @@ import pytest
 
 import bft
 from bft.ops.machines import launcher
-from bft.replica.storage import wal_segments as segments
+from bft.storage import wal_segments as segments
 from tests.e2e.harness import ROOT, ProcessCluster, kill, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e

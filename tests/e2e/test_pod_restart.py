@@ -5,12 +5,12 @@ from collections.abc import Callable
 import pytest
 
 from bft.common.config.replica import load_replica
-from bft.common.releases.kept import start_with
 from bft.errors import ExitCode
 from bft.ops.kubernetes.kubectl import Pod
 from bft.ops.machines import launcher
 from bft.ops.machines.placement import Placement
 from bft.ops.status.observation import why_not_ready
+from bft.releases.kept import start_with
 from tests.e2e.harness import ProcessCluster, kill
 from tests.e2e.shop import DISCOUNT, DISCOUNTED, SERVICE, ShopCode, call
 from tests.helpers.releases import release_of

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ExitCode
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.governance.upgrade import upgrade_cluster
@@ -22,8 +22,8 @@ from bft.ops.status.observation import observe
 from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
-from bft.replica.storage.first_start import Marker
-from bft.replica.storage.release_note import ReleaseNote
+from bft.storage.first_start import Marker
+from bft.storage.release_note import ReleaseNote
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, Found, ShopCode, call, make_shop
 from tests.helpers.releases import code_digest, release_of

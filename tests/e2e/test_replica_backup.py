@@ -18,8 +18,8 @@ from bft.ops.directory import ClusterDirectory, replicas_by_key
 from bft.ops.free_addresses import free_base_port
 from bft.ops.restore.backup import take_backup
 from bft.ops.running.readiness import NotReady, require_execution
-from bft.replica.storage import data_copy
-from bft.replica.storage.records import RecordType
+from bft.storage import data_copy
+from bft.storage.records import RecordType
 from tests.e2e.harness import (
     ROOT,
     ProcessCluster,

@@ -83,15 +83,17 @@ def test_a_short_command_loads_no_library_that_it_does_not_use(commands):
         "common.proofs.journal",
         "common.proofs.receipt",
         "common.proofs.state_proof",
-        "common.releases",
-        "consensus.replica",
-        "execution.governance.admin_commands",
-        "execution.replicated_state",
+        "consensus",
+        "execution",
+        "governance.admin_commands",
         "kv.service",
         "ops",
         "protocol.values.schema",
+        "releases",
         "replica",
         "service",
+        "state.blocks",
+        "storage",
     ],
 )
 def test_a_short_command_loads_no_feature_that_it_does_not_use(commands, module):
@@ -107,7 +109,24 @@ def test_the_annotations_of_a_feature_resolve_before_its_first_use():
 
 @pytest.mark.essential
 def test_the_blocking_client_loads_no_code_that_executes_a_service():
-    assert "bft.protocol.contract.state_machine" not in modules_after("import bft.sync")
+    executing = {
+        "bft.protocol.contract.state_machine",
+        "bft.kv.service",
+        "bft.kv.table",
+        "bft.service",
+        "bft.state.blocks",
+    }
+    assert modules_after("import bft.sync") & executing == set()
+
+
+@pytest.mark.essential
+def test_reading_the_status_loads_no_replica():
+    assert modules_after("import bft.ops.status.health") & {"bft.consensus.replica", "bft.replica.node"} == set()
+
+
+@pytest.mark.essential
+def test_a_replica_does_not_load_rich():
+    assert "rich" not in modules_after("import bft.replica.run")
 
 
 @pytest.mark.essential

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ExitCode
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher

@@ -17,11 +17,11 @@ from unittest.mock import patch
 
 from bft import kv, sync
 from bft.common.config.cluster import KEY_VALUE
-from bft.common.releases.release import Release
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.founding import new_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
+from bft.releases.release import Release
 from bft_crypto.keys import PrivateKey
 from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
 from tests.golden.files import key_of

@@ -20,16 +20,16 @@ from bft.common.config.cards import Card, CardReplica
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.snapshot import Snapshot
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.founding import new_cluster
 from bft.protocol import messages as m
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service import Context, ReadContext
+from bft.state.snapshot import Snapshot
 from bft_crypto import ca
 from bft_crypto.certificates import Certificate, Role, der_of_pem, read_authority
 from bft_crypto.keys import PrivateKey

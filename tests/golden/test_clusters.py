@@ -14,7 +14,7 @@ from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
 from bft.ops.restore.restoring import Sources, restore_alone
 from bft.protocol.parameters import Parameters
-from bft.replica.storage.recent_results import RecentResults
+from bft.storage.recent_results import RecentResults
 from tests.e2e.harness import ProcessCluster
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN, RETIRED

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from msgspec import inspect as kinds
 
-from bft.execution.governance import policy
+from bft.governance import policy
 from bft.kv import Opcode
 from bft.protocol.messages import RequestKind
 from bft.protocol.rules.limits import KEY_VALUE_SETTINGS, TIMEOUTS

@@ -12,10 +12,10 @@ from bft.common import proofs
 from bft.common.codec import MessageType
 from bft.common.proofs.envelope import ProofKind
 from bft.errors import BftError
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.state.system_records import SystemRecord
+from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import ReplyStatus, RequestKind
-from bft.replica.storage.records import RecordType
+from bft.state.system_records import SystemRecord
+from bft.storage.records import RecordType
 from tests.golden.examples import examples
 from tests.golden.files import GOLDEN, RELEASES, formats_in, newest
 from tests.unit.common.proofs.vectors import Vector

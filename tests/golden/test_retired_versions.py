@@ -19,11 +19,11 @@ import pytest
 
 from bft import sync
 from bft.errors import ExitCode
-from bft.execution.state.blocks import Blocks
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from bft.replica.storage.data_copy import copy_state
-from bft.replica.storage.first_start import Marker
+from bft.state.blocks import Blocks
+from bft.storage.data_copy import copy_state
+from bft.storage.first_start import Marker
 from tests.e2e.harness import ProcessCluster, kill, make, wait_until
 from tests.golden.clusters import finding_service_in, unpack
 from tests.golden.files import GOLDEN, RETIRED

@@ -23,12 +23,12 @@ PRODUCT = Path(bft.__file__).parent
 # The code that computes results.
 PACKAGES = (
     "execution",
-    "execution/governance",
-    "execution/state",
+    "governance",
     "kv",
     "protocol/contract",
     "protocol/values",
     "service",
+    "state",
 )
 MODULES = (
     "common/config/cards.py",
@@ -46,13 +46,17 @@ NOT_RULES = {
     "execution/activity.py": "_SHOWN_MAX",
     "execution/event_log.py": "_MATCHED_BYTES",
     "execution/executor.py": "_REFUSAL_BYTES",
+    "execution/kept_journal.py": (
+        "HEADROOM_BYTES HEADROOM_FILES SEGMENTS_MAX _SPARED_PART _BUCKET_BATCHES _BLOCK_BYTES _UNPROVEN_MAX "
+        "_REMOVED_AT_ONCE _YIELDED_AT_ONCE_BYTES"
+    ),
     "execution/query_answers.py": "_SMALL_QUERY _REPEATS_MAX _COUNTED_MAX _COUNT_BYTES",
     "execution/reads.py": "_NEARLY_FULL_MAX DATE_AGE_MAX_NS",
     "execution/rights.py": "_SERVED_MAX",
     "execution/sessions.py": "_STORED_BYTES",
     "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",
-    "execution/governance/policy.py": "_GRANTS_MAX",
-    "execution/governance/releases.py": "_DIGEST_BYTES",  # the size of SHA-256
+    "governance/policy.py": "_GRANTS_MAX",
+    "governance/releases.py": "_DIGEST_BYTES",  # the size of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
     "protocol/contract/call_stack.py": "_FRAMEWORK_DEPTH _STORE_DEPTH",
     "protocol/contract/canonical.py": "BACKSLASH _QUOTE",
@@ -62,18 +66,16 @@ NOT_RULES = {
     "protocol/contract/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
     "protocol/values/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
     "service/typed.py": "_HEAD_BYTES_MAX",
-    "execution/state/blocks.py": "CACHE_BYTES_MAX _OFFERED_PART",
-    "execution/state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
-    "execution/state/keyspace.py": "_KEY_CREDIT _PUT_DEBIT _REMEMBERED_BYTES_MAX",
-    "execution/state/merkle_proof.py": "_HEIGHT_MAX PROOF_PARTS_MAX",
-    "execution/state/nodes.py": (
-        "HASH_BYTES GENERATION_BYTES NAME_BYTES NODE_MEMORY_BYTES ENTRY_MEMORY_BYTES _LENGTH_BYTES"
-    ),
-    "execution/state/remnants.py": "PAGE_BYTES _UNFINISHED_MAX _SWEPT_BYTES_MIN _CACHED_NODES_MAX",
-    "execution/state/scrub.py": "_NAMES_AT_A_TIME _VISIT_BYTES",
-    "execution/state/store.py": "_HASHED_A_BATCH",
-    "execution/state/transfer.py": "_SEARCHED_BYTES_MAX _VISIT_BYTES",
-    "execution/state/working_tree.py": (
+    "state/blocks.py": "CACHE_BYTES_MAX _OFFERED_PART",
+    "state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
+    "state/keyspace.py": "_KEY_CREDIT _PUT_DEBIT _REMEMBERED_BYTES_MAX",
+    "state/merkle_proof.py": "_HEIGHT_MAX PROOF_PARTS_MAX",
+    "state/nodes.py": ("HASH_BYTES GENERATION_BYTES NAME_BYTES NODE_MEMORY_BYTES ENTRY_MEMORY_BYTES _LENGTH_BYTES"),
+    "state/remnants.py": "PAGE_BYTES _UNFINISHED_MAX _SWEPT_BYTES_MIN _CACHED_NODES_MAX",
+    "state/scrub.py": "_NAMES_AT_A_TIME _VISIT_BYTES",
+    "state/store.py": "_HASHED_A_BATCH",
+    "state/transfer.py": "_SEARCHED_BYTES_MAX _VISIT_BYTES",
+    "state/working_tree.py": (
         "CHANGED_BYTES_MAX CHANGED_NODES_MAX _USUAL_NODE_BYTES _BORROWED_AHEAD_BYTES _NEARLY_FULL "
         "_ADMITTED_ONE_IN _HOT_KEYS_MAX HOT_BYTES_MAX"
     ),

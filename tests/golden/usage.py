@@ -14,8 +14,8 @@ from unittest.mock import patch
 from msgpack import unpackb
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.admin_commands import AdminCommands
 from bft.execution.running_release import _encoded_declarations
+from bft.governance.admin_commands import AdminCommands
 from bft.kv import KeyValue
 from bft.protocol.rules.prices import Prices
 from bft.protocol.rules.versions import NEWEST, Rules

@@ -13,11 +13,11 @@ from bft.common.codec.signer import KeySigner
 from bft.common.config import ClusterConfig
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.hashes import HashTree, Run
-from bft.execution.journal.notes import JournalCheckpoint, origin_of
-from bft.execution.journal.records import JournalEvent, encode_record
-from bft.execution.journal.segments import Head, NotKept, Segments
+from bft.journal.entries import JournalEntry
+from bft.journal.hashes import HashTree, Run
+from bft.journal.notes import JournalCheckpoint, origin_of
+from bft.journal.records import JournalEvent, encode_record
+from bft.journal.segments import Head, NotKept, Segments
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.sync import Synced, sync_archive
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestKind

@@ -2,8 +2,8 @@
 
 from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.snapshot import Snapshot
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
 
 
 def content_at(state: ReplicatedState, seq: int) -> dict[bytes, bytes]:

@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from bft.common.releases.release import Release, find_release
-from bft.execution.governance.releases import ReleaseCommand
-from bft.execution.governance.versions import Versions
+from bft.governance.releases import ReleaseCommand
+from bft.governance.versions import Versions
 from bft.ops.releases import command_with
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.values.declarations import declarations_of
+from bft.releases.release import Release, find_release
 
 LENDING_FOLDER = Path(__file__).with_name("release")  # contains only the release `lent`
 

@@ -2,13 +2,13 @@
 
 from collections.abc import Iterable, Mapping
 
-from bft.execution.governance.versions import Versions
 from bft.execution.position import Position, restored_state
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.working_tree import WorkingTree
+from bft.governance.versions import Versions
 from bft.protocol.rules.versions import NEWEST
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft.state.system_records import SystemRecord
+from bft.state.working_tree import WorkingTree
 
 #: The record without which a state would count as one of version 1 of execution.
 NEWEST_POSITION = {SystemRecord.POSITION.tree_key(): Position().record(Versions(NEWEST, 1))}

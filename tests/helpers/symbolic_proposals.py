@@ -1,6 +1,6 @@
 """Proposals with symbolic approvals, for tests that use the simulator's signatures."""
 
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.protocol.messages import Seq
 from bft.protocol.rules.limits import VALID_NS_MAX
 from bft.sim.signatures.symbolic import symbolic_approval

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from bft.replica.storage.wal import FileWal
+from bft.storage.wal import FileWal
 from tests.integration.identity_provider import Issuer, running_issuer
 
 EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"

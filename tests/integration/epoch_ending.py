@@ -4,8 +4,8 @@ from dataclasses import replace
 
 from bft.common.config.replica import ReplicaConfig
 from bft.common.proofs.epochs import Epochs
-from bft.replica import Node
 from bft.replica.inheritance import Ending, Inheritance, Next
+from bft.replica.node import Node
 
 
 async def ending(node: Node) -> Ending:

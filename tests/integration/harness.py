@@ -33,18 +33,18 @@ from bft.common.config.replica import ReplicaConfig, dump_replica, load_replica
 from bft.consensus.effects import Effect
 from bft.consensus.events import Event, Instant
 from bft.consensus.replica import Replica
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.kv import decode_get, encode_get
 from bft.ops.free_addresses import free_base_port
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.protocol.rules.versions import NEWEST
-from bft.replica import Node
 from bft.replica.identity import OwnIdentity
-from bft.replica.storage.directory import begin
+from bft.replica.node import Node
+from bft.storage.directory import begin
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey

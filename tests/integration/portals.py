@@ -7,12 +7,12 @@ from pathlib import Path
 import aiohttp
 
 import bft
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.gateways.http.roles import RoleMapping
 from bft.gateways.http.run import listening
 from bft.gateways.http.users import Provider
 from bft.gateways.listener import GatewayListener
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.free_addresses import free_base_port
 from tests.golden.executions.user_roles import POLICY
 from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster

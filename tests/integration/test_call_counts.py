@@ -15,11 +15,11 @@ import pytest
 
 import bft
 import bft_crypto
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.protocol.parameters import SECOND
 from bft.protocol.rules.versions import NEWEST
-from bft.replica import Node
 from bft.replica.monitoring.spare_time import SpareTime
+from bft.replica.node import Node
 from bft.service import Context, Service, Table, operation
 from tests.integration.fake_replicas import until
 from tests.integration.harness import KEY_VALUE, PATIENT, make_cluster, running_cluster

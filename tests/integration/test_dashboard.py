@@ -6,11 +6,11 @@ from typing import Any
 
 from bft.client import connect
 from bft.client.admin import Admin
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.policy import PolicyChange
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import PolicyChange
 from bft.ops.dashboard.figures import Figures
 from bft.ops.descriptions.commands import identifier
-from bft.replica import Node
+from bft.replica.node import Node
 from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until
 from tests.integration.harness import home_of, make_cluster, running_cluster

@@ -17,7 +17,7 @@ import pytest
 import bft
 from bft.client import Client
 from bft.client.admin import Admin
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft_crypto.keys import PrivateKey
 from tests.integration.harness import PATIENT, add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread

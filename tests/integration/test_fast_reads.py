@@ -14,7 +14,6 @@ import bft.client
 from bft import kv
 from bft.common.proofs.state_proof import StateProof
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.tree_keys import application_key
 from bft.protocol.contract.results import encode_ok
 from bft.sim.linearizability.checks import check
 from bft.sim.linearizability.history import (
@@ -26,6 +25,7 @@ from bft.sim.linearizability.history import (
     RangeAction,
     RecordedCall,
 )
+from bft.state.tree_keys import application_key
 from tests.helpers.altered_reads import AlteredReads
 from tests.helpers.recorder import Recorder
 from tests.helpers.restored import snapshot_of

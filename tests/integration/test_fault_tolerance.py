@@ -17,7 +17,7 @@ from bft.common.config import Address
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.health import Verdict, judge
 from bft.protocol.parameters import SECOND
-from bft.replica import Node
+from bft.replica.node import Node
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.unit.ops.reports import down, up

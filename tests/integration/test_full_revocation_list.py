@@ -10,7 +10,7 @@ import pytest
 import bft
 from bft.cli import main
 from bft.errors import ExitCode
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.ops.founding.certificates import CertificateRegistry
 from bft_crypto import ca
 from tests.integration.harness import add_client, make_cluster, running_cluster

@@ -21,10 +21,10 @@ from bft.common.config.cards import CardReplica
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs, store_beside
 from bft.consensus.replica import Replica
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.kv import encode_put
 from bft.protocol.messagepack import pack
-from bft.replica import Node
+from bft.replica.node import Node
 from bft.replica.run import serve
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.epoch_ending import restarted

@@ -8,9 +8,9 @@ import pytest
 
 import bft
 import bft.sync
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import Versions
 from bft.gateways.http.roles import RoleMapping
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import ignore
 from bft.protocol.contract.events import ACCEPTS_USERS

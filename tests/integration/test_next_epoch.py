@@ -21,14 +21,14 @@ from bft.consensus import effects as fx
 from bft.consensus.effects import Effect
 from bft.consensus.events import Instant
 from bft.consensus.replica import Replica
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.kv import encode_put
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import Checkpoint, StableCheckpoint
-from bft.replica import Node
 from bft.replica.inheritance import Ending, Next
+from bft.replica.node import Node
 from bft.replica.run import serve
-from bft.replica.storage.first_start import LOST
+from bft.storage.first_start import LOST
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER
 from tests.integration.epoch_ending import ending, restarted
@@ -43,8 +43,8 @@ from tests.integration.harness import (
     until_all_executed,
 )
 from tests.integration.test_members import serving
-from tests.unit.execution.governance.consortium import FOUR
-from tests.unit.replica.storage.snapshots import before_each_commit
+from tests.unit.governance.consortium import FOUR
+from tests.unit.storage.snapshots import before_each_commit
 
 
 def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:

@@ -13,8 +13,8 @@ from bft.consensus.effects import Effect
 from bft.consensus.events import Instant
 from bft.errors import StorageFailure
 from bft.kv import decode_get, encode_get, encode_put
-from bft.replica import Node
-from bft.replica.storage.directory import Recovered
+from bft.replica.node import Node
+from bft.storage.directory import Recovered
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,

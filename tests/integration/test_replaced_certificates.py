@@ -19,8 +19,8 @@ from bft.common.codec import Inspect
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.certificates import CertificateRegistry
 from bft.ops.status.observation import Observer
-from bft.replica import Node
 from bft.replica.inheritance import Inheritance
+from bft.replica.node import Node
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate
 from bft_crypto.keys import PrivateKey

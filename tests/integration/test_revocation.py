@@ -13,7 +13,7 @@ from bft.common.codec import Query, Watch, encode_frame
 from bft.errors import ExitCode
 from bft.kv import encode_get
 from bft.ops.status import observation
-from bft.replica.storage.backup import open_certificate
+from bft.storage.backup import open_certificate
 from bft_crypto.cutoffs import decode_cutoff
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (

@@ -10,7 +10,7 @@ import pytest
 
 import bft
 from bft.errors import ExitCode
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.protocol.rules.versions import NEWEST
 from bft_crypto import ca
 from tests.integration.harness import make_cluster, running_cluster

@@ -10,11 +10,11 @@ from bft.cli import main
 from bft.client import NotAuthorised
 from bft.client.admin import StateReader
 from bft.errors import ExitCode
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.observation import _fetch_body, observe
 from bft.replica.monitoring.server import MonitoringServer
-from bft.replica.storage.backup import open_certificate
+from bft.storage.backup import open_certificate
 from tests.integration.harness import add_client, identity_of, make_cluster, running_cluster, until_all_executed
 
 POLICY = """

@@ -10,14 +10,14 @@ from bft.common.config.first_values import first_values
 from bft.common.net.connection import ConnectionSettings, TlsConnection
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.ops.governance.approvals import Administrator
 from bft.replica.identity import OwnIdentity
 from bft.replica.local_releases import LocalReleases
 from bft.replica.non_member import NonMember
 from tests.integration.fake_replicas import until
 from tests.integration.harness import give_new_key, make_cluster, replica_config, replica_identity, running_cluster
-from tests.unit.execution.governance.consortium import FOUR
+from tests.unit.governance.consortium import FOUR
 
 
 async def test_a_member_cannot_block_its_removal_by_withdrawing_its_own_proposal(tmp_path, monkeypatch):

@@ -7,7 +7,7 @@ import pytest
 
 import bft
 from bft.client.store import paging
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.protocol.rules.versions import NEWEST, OLDEST
 from tests.integration.harness import PATIENT, add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread

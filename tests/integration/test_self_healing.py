@@ -6,14 +6,15 @@ import pytest
 import structlog
 
 from bft.errors import DivergedError
-from bft.execution.state.blocks import StateDamage
-from bft.execution.state.tree_keys import application_key
 from bft.kv import KeyValue, encode_get, encode_put, stored_key
-from bft.replica import Node, scrub
-from bft.replica.storage.snapshot import report_damage
+from bft.replica import scrub
+from bft.replica.node import Node
+from bft.state.blocks import StateDamage
+from bft.state.tree_keys import application_key
+from bft.storage.snapshot import report_damage
 from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
-from tests.unit.replica.storage.snapshots import flip_last_byte_of
+from tests.unit.storage.snapshots import flip_last_byte_of
 
 TIMEOUT_S = 30
 INTERVAL = 4

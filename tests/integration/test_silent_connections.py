@@ -14,7 +14,7 @@ from bft.client.identity import load_identity
 from bft.common.codec import Inspect
 from bft.common.config import Address, load_cluster
 from bft.common.net import connection
-from bft.replica import Node
+from bft.replica.node import Node
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.proxy import Proxy, proxy

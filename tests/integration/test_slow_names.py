@@ -17,7 +17,7 @@ from bft.client.identity import load_identity
 from bft.common.config import Address, ClusterConfig
 from bft.common.net import resolver
 from bft.ops.status.observation import fetch_json
-from bft.replica.storage.backup import open_certificate
+from bft.storage.backup import open_certificate
 from tests.integration.harness import make_cluster, running_cluster
 
 SLOW = Address("slow.invalid", 1)

@@ -12,7 +12,7 @@ from bft.client.admin import StateReader
 from bft.client.admin import _state_reader as state_reader
 from bft.errors import NoQuorum
 from bft.kv import encode_put
-from bft.replica.storage.backup import open_certificate
+from bft.storage.backup import open_certificate
 from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, identity_of, make_cluster, running_cluster
 

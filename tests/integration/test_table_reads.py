@@ -10,12 +10,12 @@ import tomli_w
 
 import bft
 from bft.common.config.policy import policy_document
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.gateways.http.roles import RoleMapping
 from bft.gateways.http.run import listening
 from bft.gateways.http.users import Provider
 from bft.gateways.listener import GatewayListener
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ProcessCluster, stop
 from tests.golden.executions.table_reads import POLICY, SCALARS, Yard

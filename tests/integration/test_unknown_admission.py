@@ -13,11 +13,11 @@ from bft.common.codec import AskEventReceipt, AskReceipt, AskUserReceipt, Inspec
 from bft.common.codec.signer import KeySigner
 from bft.common.proofs.changes import MemberChange
 from bft.consensus.events import StateDamaged
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.kv import encode_get, stored_key
 from bft.protocol.messages import FetchState, Request, RequestKind
 from bft.protocol.rejections import Rejection
-from bft.replica import Node
+from bft.replica.node import Node
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
 from tests.integration.epoch_ending import ending, restarted

@@ -6,8 +6,8 @@ import pytest
 
 import bft
 from bft.client.typed.interface import interface_of
-from bft.execution.governance.policy import Policy
 from bft.gateways.http.roles import RoleMapping
+from bft.governance.policy import Policy
 from tests.golden.executions.user_roles import POLICY, Office
 from tests.integration.portals import MAPPING, gateway, portal
 

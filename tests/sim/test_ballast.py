@@ -2,13 +2,13 @@
 
 import pytest
 
-from bft.execution.state.nodes import decode_node, is_record
-from bft.execution.state.snapshot import Snapshot
 from bft.kv.history_writer import HistoryWriter
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import Simulation, scenario
 from bft.sim.violation import Violation
+from bft.state.nodes import decode_node, is_record
+from bft.state.snapshot import Snapshot
 
 pytestmark = pytest.mark.sim
 

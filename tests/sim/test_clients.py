@@ -10,7 +10,6 @@ from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector
 from bft.client.protocol.dispatcher import Dispatcher
 from bft.client.protocol.read_collector import ReadCollector
 from bft.errors import Timeout
-from bft.execution.state.working_tree import WorkingTree
 from bft.protocol.messages import EarlyReply, Outcome, ReplyStatus
 from bft.sim.checkers.acceptance import DeliveredAnswers, DeliveredReplies
 from bft.sim.clients.workload import Workload
@@ -19,6 +18,7 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
+from bft.state.working_tree import WorkingTree
 
 pytestmark = pytest.mark.sim
 

@@ -11,7 +11,6 @@ from bft.consensus.checkpoints import Checkpoints
 from bft.consensus.clock import AgreedClock
 from bft.consensus.effects import FetchedBody
 from bft.consensus.replica import Replica
-from bft.execution.state.store import Store
 from bft.kv.encoding import decode_events
 from bft.kv.types import Events
 from bft.protocol.messages import Batch
@@ -26,6 +25,7 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.search.shrinking import attempt, shrink
 from bft.sim.simulation import Simulation, simulate
+from bft.state.store import Store
 from tests.sim.calm_runs import calm, first_failure
 
 pytestmark = [pytest.mark.sim]
@@ -209,7 +209,7 @@ def test_blocks_left_to_the_scrub_do_not_count_as_leaked(monkeypatch):
         churn_seed=1,
         cut_off=((3, SECOND // 2, 2 * SECOND), (3, 5 * SECOND, 7 * SECOND)),
         limits=(("archive_batches_max", 2),),
-        constants=(("execution.state.garbage.WAITING_BYTES_MAX", 0),),
+        constants=(("state.garbage.WAITING_BYTES_MAX", 0),),
     )
     assert attempt(options) is None
     monkeypatch.setattr(Store, "left_to_scrub", 0)

@@ -3,9 +3,9 @@
 import pytest
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.journal.kept import KeptJournal
-from bft.execution.journal.tree import JournalTree
+from bft.execution.kept_journal import KeptJournal
 from bft.execution.running_release import Readiness, RunningRelease
+from bft.journal.tree import JournalTree
 from bft.sim.dense import with_typed_service
 from bft.sim.machine.hosts import Host
 from bft.sim.search.shrinking import attempt

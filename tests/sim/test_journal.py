@@ -2,9 +2,9 @@
 
 import pytest
 
-from bft.execution.journal import tree
-from bft.execution.journal.kept import KeptJournal
-from bft.execution.journal.records import RecordsCheck, encode_record
+from bft.execution.kept_journal import KeptJournal
+from bft.journal import tree
+from bft.journal.records import RecordsCheck, encode_record
 from bft.replica.rounds.journal import JournalKeeper
 from bft.replica.rounds.journal_fetch import JournalFetch
 from bft.sim.options import SimOptions

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from bft.common.codec.auth import Authenticator
+from bft.authenticator import Authenticator
 from bft.protocol.messages import Status
 from bft.sim.byzantine import NAMES
 from bft.sim.dense import draw_dense

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from bft.execution.governance.admin_commands import AdminCommands
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.proposal_store import PendingCommands
-from bft.execution.governance.revocations import Revocations
+from bft.governance.admin_commands import AdminCommands
+from bft.governance.policy import Policy
+from bft.governance.proposal_store import PendingCommands
+from bft.governance.revocations import Revocations
 from bft.protocol.rules.limits import PROPOSALS_PER_MEMBER_MAX, TIMEOUTS
 from bft.service import ApplicationError
 from bft.sim.checkers import governance

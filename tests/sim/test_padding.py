@@ -5,7 +5,7 @@ import pytest
 from bft.common.codec import MessageType
 from bft.consensus.liveness.empty_batches import EmptyBatches
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.kv.encoding import encode_lease_grant
 from bft.protocol.messages import WANTS_CHECKPOINT, RequestKind
 from bft.protocol.parameters import Thresholds

@@ -9,7 +9,7 @@ from bft.common.codec import Limits, MessageType
 from bft.common.codec.frames import frame_type
 from bft.consensus.effects import Stopped
 from bft.consensus.late_votes import LateVotes
-from bft.execution.governance.releases import subject_of
+from bft.governance.releases import subject_of
 from bft.protocol.messages import Complaint, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.replica.rounds.rounds import Rounds

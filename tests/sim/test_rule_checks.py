@@ -32,10 +32,10 @@ from bft.consensus.replica import Replica
 from bft.consensus.scheduling.batcher import Batcher
 from bft.consensus.view_change import ViewChanges
 from bft.consensus.view_change_acks import ViewChangeAcks
-from bft.execution.governance.releases import Runs
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.running_release import RunningRelease
+from bft.governance.releases import Runs
+from bft.governance.versions import Versions
 from bft.protocol import messages as m
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection

@@ -11,11 +11,6 @@ from pathlib import Path
 import pytest
 
 import bft
-from bft.execution.state import working_tree
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.garbage import GarbageCollector
-from bft.execution.state.scrub import Scrub
-from bft.execution.state.working_tree import WorkingTree
 from bft.protocol.parameters import Parameters
 from bft.replica.rounds.saves import Saves
 from bft.sim.dense import draw_dense
@@ -23,6 +18,11 @@ from bft.sim.scheduler import SECOND
 from bft.sim.simulation import scenario
 from bft.sim.small_limits import SIMULATED_CODE, TREE_SHAPE, replaced
 from bft.sim.violation import Violation
+from bft.state import working_tree
+from bft.state.blocks import Blocks
+from bft.state.garbage import GarbageCollector
+from bft.state.scrub import Scrub
+from bft.state.working_tree import WorkingTree
 
 _PACKAGE = Path(bft.__file__).parent
 _EXEMPTIONS = Path(__file__).with_name("unscaled_limits.toml")
@@ -95,9 +95,7 @@ def test_a_limit_is_replaced_where_it_was_imported_and_is_restored_afterwards():
 
 
 def _run_with_a_small_tree() -> None:
-    constants = {path: values[0] for path, values in TREE_SHAPE.items()} | {
-        "execution.state.blocks.CACHE_BYTES_MAX": 8000
-    }
+    constants = {path: values[0] for path, values in TREE_SHAPE.items()} | {"state.blocks.CACHE_BYTES_MAX": 8000}
     scenario(clients=1, requests=20, fault_phase_ns=SECOND, constants=tuple(constants.items()), churn_seed=1)
 
 

@@ -11,10 +11,10 @@ from importlib import metadata
 from pathlib import Path
 from typing import NamedTuple
 
-from bft.common.releases.dependencies import imported_modules
-from bft.common.releases.release import find_release, top_level_of
 from bft.errors import ConfigurationError
 from bft.ops.machines import own_code
+from bft.releases.dependencies import imported_modules
+from bft.releases.release import find_release, top_level_of
 
 
 class Build(NamedTuple):

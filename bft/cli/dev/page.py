@@ -15,7 +15,6 @@ from bft.cli.dev.policy import OPEN
 from bft.client import connect
 from bft.client.identity import development_identity
 from bft.errors import ConfigurationError
-from bft.execution.governance.policy import Policy
 from bft.gateways.deadlines import DEFAULT_TIMEOUT_S
 from bft.gateways.http.browsers import Browsers
 from bft.gateways.http.failures import bad_request
@@ -23,6 +22,7 @@ from bft.gateways.http.interface import HttpInterface
 from bft.gateways.http.run import SERVING, listening
 from bft.gateways.http.tickets import Tickets
 from bft.gateways.listener import GatewayListener
+from bft.governance.policy import Policy
 
 _VIEWER: Final = Path(str(distribution("swagger-ui-py").locate_file("swagger_ui/static")))
 _PAGES: Final = {

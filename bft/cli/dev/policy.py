@@ -7,7 +7,7 @@ from typing import Final
 from bft.common.config.policy import closing_service, load_policy
 from bft.common.escaping import plain
 from bft.errors import BftError
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.progress import Report
 from bft.protocol.contract.grants import ALL_TABLES, ROOT, USE_SERVICE
 

@@ -18,15 +18,15 @@ from bft.cli.dev.state import DevState
 from bft.cli.dev.terminal import exit_at_signals, silenced
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.replica import Durability, ReplicaConfig, load_replica
-from bft.common.releases.child import Parent
 from bft.consensus.effects import CheckpointTaken, Record, Stable
 from bft.consensus.replica import Replica
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.directory import replica_directory
 from bft.ops.progress import Report
 from bft.protocol.messages import CheckpointCertificate
+from bft.releases.child import Parent
 from bft.replica.node import Node
-from bft.replica.storage.recent_results import forget_results
+from bft.storage.recent_results import forget_results
 
 CHECKPOINT_INTERVAL: Final = 2  # so that the next checkpoint is never far
 _POLL_S: Final = 0.005

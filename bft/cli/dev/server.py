@@ -19,18 +19,18 @@ from bft.cli.dev.terminal import end_children, silenced
 from bft.client.identity import DEVELOPMENT_MARKER
 from bft.common.config import load_cluster
 from bft.common.config.settings import Option
-from bft.common.releases.child import Child, ChildFailed
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.directory import CLUSTER_FILE
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
 from bft.ops.progress import Report
 from bft.protocol.rules.versions import NEWEST
-from bft.replica.storage.directory import DirectoryLock
-from bft.replica.storage.scratch import contents_of, scratch_directory
+from bft.releases.child import Child, ChildFailed
+from bft.storage.directory import DirectoryLock
+from bft.storage.scratch import contents_of, scratch_directory
 from bft_crypto import files
 
 _PAGE_PORT: Final = 8000

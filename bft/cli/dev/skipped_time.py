@@ -6,7 +6,7 @@ from typing import Final
 
 from bft.client.identity import DEVELOPMENT_MARKER
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.replica.storage.directory import DirectoryLock
+from bft.storage.directory import DirectoryLock
 from bft_crypto import files
 
 SKIPPED_FILE: Final = "skipped-ns"

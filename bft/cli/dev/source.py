@@ -11,14 +11,14 @@ from typing import Final
 from watchfiles import watch
 
 from bft.cli.dev.terminal import traceback_of
-from bft.common.releases.importer import LoadedService
-from bft.common.releases.release import Release, find_release, top_level_of
 from bft.errors import ConfigurationError
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.policy_names import bare_roles, known_roles, require_roles
 from bft.ops.progress import Report
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import StateMachine
+from bft.releases.importer import LoadedService
+from bft.releases.release import Release, find_release, top_level_of
 
 _LOOK_MS: Final = 1000  # also without an event, which a shared or remote file system may not send
 

@@ -22,11 +22,11 @@ from bft.cli.dev.terminal import call_line, silenced, traceback_of
 from bft.cli.hints import for_development
 from bft.client.typed.interface import Interface
 from bft.errors import ApplicationError
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.service_calls import ServiceCalls
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.progress import Report
 from bft.protocol.contract.canonical import call_in
 from bft.protocol.contract.grants import USE_SERVICE

@@ -8,7 +8,7 @@ from typing import Final
 
 from bft.client._direct.admin_connection import BadResponse
 from bft.client._journal.sources import JournalSource
-from bft.execution.journal.sizes import CHUNK_BYTES
+from bft.journal.sizes import CHUNK_BYTES
 from bft.protocol.messages import Seq
 
 _FIRST_CHUNKS: Final = 4

@@ -8,7 +8,7 @@ from bft.client._journal.reader import JournalReader
 from bft.client._stream import Pages
 from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.journal_operations import operations_of
-from bft.execution.journal.records import JournalEvent
+from bft.journal.records import JournalEvent
 from bft.protocol.contract.results import NotOk, Ok
 
 

@@ -29,9 +29,9 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch, verify_checkpoint
 from bft.common.proofs.journal_roots import ProvenRoot, compare
 from bft.errors import NoQuorum, RolledBack, VerificationFailed
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.hashes import Run, unit_of
-from bft.execution.journal.segments import Head
+from bft.journal.entries import JournalEntry
+from bft.journal.hashes import Run, unit_of
+from bft.journal.segments import Head
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection

@@ -20,9 +20,9 @@ from bft.client._result import Result
 from bft.client.admin._state_reader import NoRight, StateReader
 from bft.common.proofs.epochs import Epochs
 from bft.errors import ApplicationError, InvalidArgument
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.settings import decode_settings
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
+from bft.governance.policy import Policy
+from bft.governance.settings import decode_settings
 from bft.protocol.contract.canonical import DECLARATIONS
 from bft.protocol.messagepack import unpack
 from bft.protocol.messages import WANTS_CHECKPOINT, RequestKind
@@ -163,7 +163,7 @@ class Admin:
         `policy` is an optional policy change to apply together with a membership change, and `revocations` is the
         revocation list of a CA that joins with it, which requires version 6 of execution.
 
-        >>> from bft.execution.governance.policy import Policy
+        >>> from bft.governance.policy import Policy
         >>> policy = await admin.policy()
         >>> change = policy.change_to(Policy([*policy.rules, ("role", "auditor")]))
         >>> list((await admin.propose(CommandKind.POLICY, change.encode(), key)).approvals)
@@ -214,7 +214,7 @@ class Admin:
         request size.
 
         >>> async def publish_installed() -> None:
-        ...     from bft.common.releases.release import find_release
+        ...     from bft.releases.release import find_release
         ...     await admin.publish(find_release(client.cluster.service).encode())
         """
         try:

@@ -14,16 +14,16 @@ from bft.common.codec import Limits, MessageType, decode_body, encode_body
 from bft.common.config import ClusterConfig
 from bft.common.net.resolver import unanswered
 from bft.common.net.tcp import explain
-from bft.consensus.recovery.state_transfer import Pace
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.remnants import Remnants
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.transfer import TOP, StateSync
 from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
+from bft.protocol.pace import Pace
 from bft.protocol.parameters import SECOND
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
+from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
+from bft.state.snapshot import Snapshot
+from bft.state.transfer import TOP, StateSync
 
 _TRIES: Final = 3  # consecutive failures without receiving a node, after which a replica is no longer asked
 _ANSWER_NS: Final = 2 * SECOND  # the target duration of an answer on a slow link

@@ -27,9 +27,9 @@ from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.common.codec import encode_frame
 from bft.common.proofs.epochs import Epochs
-from bft.consensus.scheduling.cost import declared
 from bft.errors import ApplicationError, BftError, Overloaded, RolledBack, SessionLost, Timeout
 from bft.protocol.contract.results import Ok, decode_result
+from bft.protocol.cost import declared
 from bft.protocol.messages import (
     NO_OP,
     URGENT_NO_OP,

@@ -9,7 +9,7 @@ from bft.client._retry import Backoff
 from bft.client.protocol.bundler import PendingCall, cost_of
 from bft.client.protocol.collector import ReplyCollector
 from bft.client.protocol.congestion import Load
-from bft.consensus.scheduling.cost import declared
+from bft.protocol.cost import declared
 from bft.protocol.messages import URGENT_NO_OP, Authenticated, ReplicaId, Request, RequestKind, Seq
 from bft.protocol.renewals import is_renewal
 from bft.protocol.rules.prices import SMALL

@@ -2,7 +2,7 @@
 
 `Decoder` checks everything that does not depend on protocol state: types, sizes, counts, that the signers exist, and
 that a header's replica is the primary of its view.  It does not verify signatures.  Instead, each signed statement
-becomes a `Claim`, which `bft.common.codec.auth` verifies before any other code sees the message.
+becomes a `Claim`, which `bft.authenticator` verifies before any other code sees the message.
 """
 
 from collections.abc import Callable
@@ -84,7 +84,7 @@ class Decoded[T](Struct, frozen=True):
     """A well-formed but unverified message.  Do not trust it until all of its claims have been verified.
 
     The statements inside already have the type `Authenticated`, to avoid constructing each of them twice.  Only
-    `bft.common.codec.auth` and the recovery from the replica's own WAL may access `unverified`.
+    `bft.authenticator` and the recovery from the replica's own WAL may access `unverified`.
     """
 
     unverified: T

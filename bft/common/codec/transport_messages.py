@@ -22,7 +22,7 @@ from bft.common.codec.sizes import (
 )
 from bft.common.codec.wire import MessageType
 from bft.errors import InvalidMessage
-from bft.execution.journal.sizes import CHUNK_BYTES, NOTE_BYTES_MAX, RUN_BYTES_MAX, head_bytes_max
+from bft.journal.sizes import CHUNK_BYTES, NOTE_BYTES_MAX, RUN_BYTES_MAX, head_bytes_max
 from bft.protocol.messages import (
     FIRST_VALUE_CHARACTERS_MAX,
     FIRST_VALUES_MAX,
@@ -332,7 +332,7 @@ class Records(Flat, frozen=True):
 
 @flat(MessageType.FETCH_HASHES, Channel.PEER | Channel.CLIENT)
 class FetchHashes(Flat, frozen=True):
-    """FETCH_HASHES: a request for the last hashes of the tree of `size` batches (`bft.execution.journal.hashes`)."""
+    """FETCH_HASHES: a request for the last hashes of the tree of `size` batches (`bft.journal.hashes`)."""
 
     size: int
 

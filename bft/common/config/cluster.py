@@ -54,8 +54,8 @@ from bft.common.config.settings import Option, parameter_tables, read_options, r
 from bft.common.config.table import Table, parse_toml
 from bft.common.input_files import read_text
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import FIRST, Versions, is_code_digest
+from bft.governance.policy import Policy
+from bft.governance.versions import FIRST, Versions, is_code_digest
 from bft.protocol.parameters import Parameters
 from bft_crypto.certificates import Authority, Certificate, Role
 from bft_crypto.digests import fingerprint, sha256, tagged

@@ -31,7 +31,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from bft.common.config.table import Table, read_toml
 from bft.common.quantities import size_text
 from bft.errors import ApplicationError, ConfigurationError
-from bft.execution.governance.policy import Policy, Rule, require_rule
+from bft.governance.policy import Policy, Rule, require_rule
 from bft.kv import prefix_end
 from bft.protocol.contract.grants import ACCESSES, USE_SERVICE, Range
 from bft.protocol.contract.users import ACT_FOR_USERS

@@ -40,7 +40,7 @@ from bft.common.config.addresses import Address, parse_host
 from bft.common.config.cluster import ClusterConfig
 from bft.common.config.table import Table, read_toml
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.execution.journal.sizes import SUFFICIENT_BYTES, UNLIMITED_BYTES
+from bft.journal.sizes import SUFFICIENT_BYTES, UNLIMITED_BYTES
 from bft.protocol.parameters import MS, SECOND, Parameters
 from bft_crypto.certificates import Certificate, InvalidCertificate
 

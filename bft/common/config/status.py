@@ -9,9 +9,8 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from bft.execution.journal.archived import ARCHIVES_MAX
-from bft.execution.journal.sizes import SUFFICIENT_BYTES, UNLIMITED_BYTES
-from bft.execution.state.quotas import Usage as QuotaUsage
+from bft.journal.archived import ARCHIVES_MAX
+from bft.journal.sizes import SUFFICIENT_BYTES, UNLIMITED_BYTES
 from bft.protocol.rules.limits import (
     AUTHORITIES_MAX,
     MEMBERS_MAX,
@@ -22,6 +21,7 @@ from bft.protocol.rules.limits import (
 )
 from bft.protocol.samples import SAMPLES_MAX, Sample
 from bft.protocol.voting import Obstacle
+from bft.state.quotas import Usage as QuotaUsage
 
 CERTIFICATES_MAX: Final = 16  # per member
 NAMED_RELEASES_MAX: Final = 16  # by a joiner, which does not know yet which release is in force
@@ -66,7 +66,7 @@ class ApprovedTerms(Struct, frozen=True):
 
 
 class ReleaseStatus(Struct, frozen=True):
-    """The status of a custom service's release.  See `bft.execution.governance.releases`."""
+    """The status of a custom service's release.  See `bft.governance.releases`."""
 
     code: str = ""  # the digest of the installed release; "" if its code cannot be a release
     is_bound: bool = False  # False while the replica waits for a state that names the release in force

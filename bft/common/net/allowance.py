@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from bft.consensus.ration import Ration
 from bft.protocol.parameters import MS, SECOND
+from bft.protocol.ration import Ration
 
 SAVED_NS: Final = 12 * SECOND  # an idle party saves up its share of at most this long: enough for several view changes
 THROTTLE_MAX_NS: Final = 500 * MS  # shorter than any timeout, even after an expensive NEW-VIEW

@@ -15,7 +15,7 @@ from bft.common.proofs.envelope import FILE_BYTES_MAX, flat_items
 from bft.common.proofs.epochs import Epochs, keys_of
 from bft.common.proofs.receipt import Receipt, Verified
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import ReplicaId, RequestKind
 from bft_crypto.digests import sha256

@@ -7,10 +7,10 @@ from bft.common.codec.wire import blob, fixed
 from bft.common.config import ClusterConfig
 from bft.common.proofs.envelope import FILE_BYTES_MAX, SIGNATURE_BYTES, blobs, flat_items, statement_in
 from bft.errors import VerificationFailed
-from bft.execution.state.merkle_proof import PROOF_PARTS_MAX, verify_proof
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, Digest, ReplicaId, Seq
 from bft.protocol.quorum import Quorums
+from bft.state.merkle_proof import PROOF_PARTS_MAX, verify_proof
 from bft_crypto.signatures import verify
 
 SignedCheckpoints = tuple[tuple[bytes, bytes], ...]  # payload and signature, ascending by replica

@@ -16,7 +16,7 @@ from bft.common.config import ClusterConfig, ReplicaEntry
 from bft.common.config.cards import Card
 from bft.common.config.members import Member, validate_members
 from bft.errors import InvalidMessage
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.protocol.messagepack import pack, typed_reader
 from bft.protocol.messages import Digest, View
 from bft.protocol.parameters import Beginning

@@ -9,7 +9,7 @@ from base64 import b64decode, b64encode
 from binascii import Error as NoBase64
 from typing import Final, NamedTuple, Self
 
-from bft.execution.journal.notes import ED25519, KEY_ID_BYTES, key_id, verifier_key
+from bft.journal.notes import ED25519, KEY_ID_BYTES, key_id, verifier_key
 from bft_crypto.keys import SIGNATURE_SIZE, InvalidKey, PublicKey
 from bft_crypto.verifier import verify
 

@@ -31,10 +31,10 @@ from bft.common.proofs.certified_state import (
 from bft.common.proofs.changes import approved_change
 from bft.common.proofs.envelope import ProofKind, Provenance, blobs, flat_items, statement_in
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
-from bft.execution.state.merkle_proof import ProvableState
-from bft.execution.state.system_records import SEQ, SystemRecord
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq
+from bft.state.merkle_proof import ProvableState
+from bft.state.system_records import SEQ, SystemRecord
 from bft_crypto import files
 
 if TYPE_CHECKING:

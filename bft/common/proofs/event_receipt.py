@@ -15,7 +15,7 @@ from bft.common.proofs.epochs import Epochs, keys_of
 from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.journal_path import FIELDS, JournalPath, SignedEntry
 from bft.errors import VerificationFailed
-from bft.execution.journal.records import JournalEvent
+from bft.journal.records import JournalEvent
 from bft.protocol.contract.events import Offset, ServiceEvent
 from bft.protocol.messages import ReplicaId, Seq
 

@@ -9,9 +9,9 @@ from bft.common.config import ClusterConfig
 from bft.common.proofs.envelope import SIGNATURE_BYTES
 from bft.common.proofs.epochs import Epochs
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.notes import JournalCheckpoint, key_id, origin_of, read_note
-from bft.execution.journal.records import JournalEvent, NewOutcome, decode_record
+from bft.journal.entries import JournalEntry
+from bft.journal.notes import JournalCheckpoint, key_id, origin_of, read_note
+from bft.journal.records import JournalEvent, NewOutcome, decode_record
 from bft.protocol.messages import Authenticated, Batch, Digest, Evidence, Outcome, ReplicaId, Request, Seq, Statement
 from bft.protocol.quorum import Quorums
 from bft_crypto import merkle

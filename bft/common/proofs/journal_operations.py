@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from bft.common.proofs.journal import JournalBatch
 from bft.errors import VerificationFailed
-from bft.execution.journal.records import JournalEvent
+from bft.journal.records import JournalEvent
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind, Seq
 

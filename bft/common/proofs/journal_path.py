@@ -9,8 +9,8 @@ from bft.common.config import ClusterConfig
 from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import verify_checkpoint
 from bft.errors import VerificationFailed
-from bft.execution.journal.entries import ENTRY_BYTES_MAX, JournalEntry
-from bft.execution.journal.sizes import NOTE_BYTES_MAX
+from bft.journal.entries import ENTRY_BYTES_MAX, JournalEntry
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.protocol.messages import Digest, ReplicaId
 from bft_crypto import merkle
 from bft_crypto.digests import DIGEST_SIZE

@@ -14,7 +14,7 @@ from bft.common.proofs.envelope import ProofKind, Provenance
 from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import ProvenCheckpoint, verify_checkpoint
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.execution.journal.segments import Head
+from bft.journal.segments import Head
 from bft.protocol.messagepack import pack, typed_reader
 from bft.protocol.messages import Digest
 from bft_crypto import merkle

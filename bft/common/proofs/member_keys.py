@@ -5,7 +5,7 @@ from contextlib import suppress
 from bft.common.config import ClusterConfig
 from bft.common.proofs.changes import MemberChange, is_approval
 from bft.errors import ApplicationError, InvalidMessage
-from bft.execution.governance.ports import CertifiedClient, RevokedCertificates
+from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.protocol.messages import ClientKey, Digest
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.refusals import RefusalKind
@@ -15,7 +15,7 @@ from bft_crypto.revocation import verify_revocations
 
 
 class CertifiedMemberKeys:
-    """Implements `bft.execution.governance.ports.MemberKeys`, and depends only on the members of one epoch."""
+    """Implements `bft.governance.ports.MemberKeys`, and depends only on the members of one epoch."""
 
     def __init__(self, cluster: ClusterConfig) -> None:
         self._cluster = cluster

@@ -30,7 +30,7 @@ from bft.common.proofs.epochs import Epochs, keys_of
 from bft.common.proofs.journal import JournalBatch, outcome_of
 from bft.common.proofs.journal_path import FIELDS, JournalPath, SignedEntry, sides_of
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.execution.journal.records import NewOutcome
+from bft.journal.records import NewOutcome
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import (

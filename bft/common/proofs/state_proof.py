@@ -1,7 +1,7 @@
 """State proofs, which show that a key had a given value, or no value, at a stable checkpoint.
 
 A state proof contains the checkpoint's certificate and two Merkle proofs under its root
-(`bft.execution.state.merkle_proof`): one for the key, and one for the agreed time, which determines the value's age. If
+(`bft.state.merkle_proof`): one for the key, and one for the agreed time, which determines the value's age. If
 the value refers to another of the service's records, as an entry with a long value does, a third proof covers that
 record. The format is specified in docs/reference/files.md.
 """
@@ -25,11 +25,11 @@ from bft.common.proofs.certified_state import (
 from bft.common.proofs.envelope import FILE_BYTES_MAX, ProofFile, ProofKind, Provenance, flat_items
 from bft.common.proofs.epochs import Epochs, keys_of
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.execution.state.merkle_proof import ProvableState
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import CheckpointCertificate, ReplicaId, Seq
+from bft.state.merkle_proof import ProvableState
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 
 _TIME_BYTES: Final = 8
 _CLOCK: Final = SystemRecord.WALL_CLOCK.tree_key()  # the time of the last batch

@@ -23,11 +23,11 @@ from bft.consensus.execution import Execution
 from bft.consensus.liveness.leadership_transfer import LeadershipTransfer
 from bft.consensus.ordering import Ordering
 from bft.consensus.ports import BatchOutcomes
-from bft.consensus.ration import Ration
 from bft.consensus.recovery.amnesia import AmnesiaGuard
 from bft.consensus.recovery.rejoin_help import AmnesiacHelper
 from bft.consensus.scheduling.disk_guard import DiskGuard
 from bft.protocol.messages import Batch, DiskRoom, Request, Seq
+from bft.protocol.ration import Ration
 
 LEFT_TO_CLIENT = 2  # the last batches before its checkpoint, so that its own requests do not go beyond that
 

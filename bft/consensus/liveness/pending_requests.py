@@ -17,11 +17,11 @@ from bft.consensus.recovery.state_transfer import StateReplacement
 from bft.consensus.replies import send_replies, send_reply
 from bft.consensus.scheduling.admission import make_capacity
 from bft.consensus.scheduling.batcher import Batcher
-from bft.consensus.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
 from bft.consensus.scheduling.deferred_requests import DeferredRequests
 from bft.consensus.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse
 from bft.consensus.scheduling.journal_guard import OF_ADMINISTRATORS, OF_RENEWALS, JournalGuard
 from bft.consensus.scheduling.request_pool import PendingRequest, RequestPool, size_of
+from bft.protocol.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
 from bft.protocol.messages import (
     SERVICE_KINDS,
     Authenticated,

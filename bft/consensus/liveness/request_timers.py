@@ -22,8 +22,8 @@ from msgspec import Struct
 
 from bft.consensus.context import CurrentView, ReplicaContext
 from bft.consensus.scheduling.admission import TENANTS, RelayBudget
-from bft.consensus.scheduling.cost import Estimate, ExpectedCosts, Tenant, pace_ns
 from bft.consensus.scheduling.request_pool import PendingRequest, RequestPool
+from bft.protocol.cost import Estimate, ExpectedCosts, Tenant, pace_ns
 from bft.protocol.messages import Authenticated, Request, RequestId
 from bft.protocol.rules.prices import SMALL
 

@@ -38,11 +38,11 @@ from bft.consensus.effects import ViewChangeCause
 from bft.consensus.liveness.pending_requests import PendingRequests
 from bft.consensus.liveness.suspicion import Suspicion
 from bft.consensus.ports import BatchOutcomes
-from bft.consensus.ration import Ration
 from bft.consensus.scheduling.admission import TENANTS
-from bft.consensus.scheduling.cost import Tenant, declared
 from bft.consensus.view_change import ViewChanges
+from bft.protocol.cost import Tenant, declared
 from bft.protocol.messages import ReplicaId, RequestId
+from bft.protocol.ration import Ration
 from bft.protocol.rules.prices import SMALL
 
 _EVERYONE: Final = None  # all tenants together

@@ -35,9 +35,9 @@ from dataclasses import dataclass, field
 
 from bft.consensus.context import CurrentView, ReplicaContext
 from bft.consensus.effects import ViewChangeCause
-from bft.consensus.ration import Ration
 from bft.consensus.view_change import ViewChanges
 from bft.protocol.messages import Authenticated, QueryStable, ReplicaId, Seq, Status, View, ViewChange
+from bft.protocol.ration import Ration
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from bft.consensus.ration import Ration
-from bft.consensus.scheduling.cost import Estimate, Tenant, pace_ns
 from bft.consensus.scheduling.request_pool import RequestPool
 from bft.protocol import footprint
+from bft.protocol.cost import Estimate, Tenant, pace_ns
 from bft.protocol.parameters import Parameters
+from bft.protocol.ration import Ration
 from bft.protocol.rules.prices import SMALL
 
 TENANTS: Final = 12  # a backup may relay small requests at the full pace for this many tenants

@@ -3,7 +3,7 @@
 Results depend on this module, so a change requires a new version of execution.
 """
 
-from bft.consensus.scheduling.cost import Tenant
+from bft.protocol.cost import Tenant
 from bft.protocol.rules.prices import SMALL
 
 

@@ -12,10 +12,10 @@ from msgspec import Struct
 
 from bft.consensus.scheduling.admission import RelayBudget, relayed_bytes_max
 from bft.consensus.scheduling.batch_budget import BatchBudget
-from bft.consensus.scheduling.cost import Estimate, ExpectedCosts, Tenant, batch_declared_max, declared
 from bft.consensus.scheduling.journal_guard import OF_RENEWALS
 from bft.consensus.scheduling.request_pool import PendingRequest, RequestPool
 from bft.protocol import footprint
+from bft.protocol.cost import Estimate, ExpectedCosts, Tenant, batch_declared_max, declared
 from bft.protocol.messages import Authenticated, ClientKey, Digest, ReplicaId, Request, RequestId
 from bft.protocol.parameters import MS, Parameters
 from bft.protocol.rules.prices import SMALL

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.consensus.scheduling.admission import make_capacity
-from bft.consensus.scheduling.cost import Tenant
 from bft.consensus.scheduling.disk_guard import DiskCost
 from bft.consensus.scheduling.journal_guard import JournalGuard, accounts_of, owner_of
 from bft.consensus.scheduling.request_pool import PendingRequest, RequestPool
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import Authenticated, ClientKey, Request
 from bft.protocol.parameters import MS, Parameters
 

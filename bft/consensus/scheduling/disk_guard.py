@@ -18,7 +18,7 @@ view change.
 from collections import Counter
 from typing import Final, NamedTuple
 
-from bft.consensus.scheduling.cost import Tenant
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import DiskRoom, ReplicaId
 
 # --- the disk

@@ -23,9 +23,9 @@ ration, because paying off one of them would otherwise hold up the small ones fo
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from bft.consensus.ration import Ration
-from bft.consensus.scheduling.cost import Tenant
+from bft.protocol.cost import Tenant
 from bft.protocol.parameters import SECOND
+from bft.protocol.ration import Ration
 
 FREE_BYTES_PER_S: Final = 64 << 10
 DEBT_BYTES_MAX: Final = 4 << 20

@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from bft.consensus.scheduling.cost import Tenant
 from bft.consensus.scheduling.disk_guard import DiskCost
 from bft.protocol import footprint
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import Authenticated, ClientKey, Request, RequestId
 
 ENTRY_BYTES: Final = 4096  # the minimum size charged for a request, so that a limit on bytes also limits their number

@@ -9,16 +9,16 @@ from pathlib import Path
 from typing import Final
 
 from bft.errors import EnvironmentFailure
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.nodes import GENERATION_BYTES
-from bft.execution.state.remnants import Remnants
-from bft.execution.state.snapshot import Snapshot
-from bft.replica.storage.block_file import TOOL_COMMIT_BYTES, BlockFile
-from bft.replica.storage.data_copy import copy_tree
-from bft.replica.storage.directory import LOCK, DirectoryLock
-from bft.replica.storage.disk_space import DiskSpace
-from bft.replica.storage.row_reader import RowReader
-from bft.replica.storage.scratch import contents_of
+from bft.state.blocks import Blocks
+from bft.state.nodes import GENERATION_BYTES
+from bft.state.remnants import Remnants
+from bft.state.snapshot import Snapshot
+from bft.storage.block_file import TOOL_COMMIT_BYTES, BlockFile
+from bft.storage.data_copy import copy_tree
+from bft.storage.directory import LOCK, DirectoryLock
+from bft.storage.disk_space import DiskSpace
+from bft.storage.row_reader import RowReader
+from bft.storage.scratch import contents_of
 
 _PREFIX: Final = "copy-of-"
 _TOP: Final = "top"  # a file with the name of the copied state's top block

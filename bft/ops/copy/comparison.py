@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from bft.execution.state.snapshot import Snapshot
 from bft.ops.copy.tables import ID_BYTES_MAX, SET_ASIDE, SourceTable, rows_of
 from bft.ops.sql.database import Database, Row, SqlTable
+from bft.state.snapshot import Snapshot
 
 _RANGE_ROWS: Final = 2000
 

@@ -38,8 +38,6 @@ from bft.errors import (
     Timeout,
     VerificationFailed,
 )
-from bft.execution.state.blocks import StateDamage
-from bft.execution.state.snapshot import Snapshot
 from bft.ops.copy.cache import StateCache, clear_cache, find_cache, lock_cache
 from bft.ops.copy.scrub import Scrub
 from bft.ops.copy.tables import Migrating, SourceTable, bytes_table, key_value_table, typed_tables
@@ -48,7 +46,9 @@ from bft.ops.directory import local_epochs
 from bft.ops.progress import Report
 from bft.ops.sql.database import Database, DatabaseUnavailable, QueryInTheWay
 from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE
-from bft.replica.storage.backup import open_certificate
+from bft.state.blocks import StateDamage
+from bft.state.snapshot import Snapshot
+from bft.storage.backup import open_certificate
 from bft_crypto.certificates import Role
 
 _POLL_S: Final = 2.0

@@ -10,10 +10,6 @@ from typing import Any, Final, NamedTuple
 import msgspec.json
 
 from bft.errors import ApplicationError, BftError
-from bft.execution.state.keyspace import KeySpace
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.tree_keys import application_key
-from bft.execution.state.working_tree import WorkingTree
 from bft.kv import records
 from bft.ops.copy.columns import exact_name, key_column, sql_names, value_column
 from bft.ops.sql.database import BIGINTS, AnyType, ColumnType, DecimalType, Row, SqlTable
@@ -22,6 +18,10 @@ from bft.protocol.values.names import names_of
 from bft.protocol.values.schema import Schema, alternatives
 from bft.service.migration_progress import progress_of
 from bft.service.tables import split_stamp
+from bft.state.keyspace import KeySpace
+from bft.state.snapshot import Snapshot
+from bft.state.tree_keys import application_key
+from bft.state.working_tree import WorkingTree
 
 ID: Final = "bft_id"
 OVERFLOW: Final = "bft_overflow"  # the digits of a row's integers that exceed 64 bits

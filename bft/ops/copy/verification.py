@@ -15,8 +15,6 @@ from bft.client import Client, connect
 from bft.client.admin import StateReader
 from bft.common.config import short_id
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.execution.state.remnants import Remnants
-from bft.execution.state.snapshot import Snapshot
 from bft.ops.copy.cache import read_copied
 from bft.ops.copy.comparison import described, differences_in, range_from
 from bft.ops.copy.copier import CopyOptions, administrator_for, cache_of, tables_of
@@ -24,8 +22,10 @@ from bft.ops.copy.tables import SourceTable
 from bft.ops.copy.writer import Head, stored_head, stored_layouts
 from bft.ops.progress import Report, ignore
 from bft.ops.sql.database import Database, DatabaseUnavailable
-from bft.replica.storage.backup import open_certificate
-from bft.replica.storage.block_file import scratch_blocks
+from bft.state.remnants import Remnants
+from bft.state.snapshot import Snapshot
+from bft.storage.backup import open_certificate
+from bft.storage.block_file import scratch_blocks
 
 _ATTEMPTS: Final = 10  # a running copier may move on while its cache is being read
 _PAUSE_S: Final = 0.2

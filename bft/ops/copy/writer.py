@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 
 from bft.errors import ConfigurationError
 from bft.execution.position import position_in
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.system_records import SystemRecord
 from bft.ops.copy.comparison import differences_in, id_ranges, range_from
 from bft.ops.copy.tables import SET_ASIDE, SourceTable, id_of, rows_of
 from bft.ops.progress import Report, ignore
 from bft.ops.sql.database import ColumnType, Database, DatabaseUnavailable, Format, Row, SqlTable
 from bft.protocol.contract.units import moment_at
+from bft.state.snapshot import Snapshot
+from bft.state.system_records import SystemRecord
 
 _HEAD: Final = SqlTable(
     "bft_copy",

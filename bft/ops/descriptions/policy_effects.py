@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from bft.common.config.policy import key_text, keys_text
 from bft.common.quantities import size_text
 from bft.errors import ApplicationError
-from bft.execution.governance.policy import Policy, PolicyChange
-from bft.execution.state.quotas import Limits
+from bft.governance.policy import Policy, PolicyChange
 from bft.kv import prefix_end
 from bft.protocol.contract.grants import ACCESSES, ALL_TABLES, ROOT, USE_SERVICE, Range
+from bft.state.quotas import Limits
 from bft_crypto.names import OWNER, member_of, prefix_of
 
 _RANGES_SHOWN: Final = 8  # per line; the members that own the keys are always listed in full

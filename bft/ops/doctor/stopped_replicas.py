@@ -25,7 +25,7 @@ from bft.ops.status.advice import advice_for
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.replica.service_watch import CORRECT_FIRST, STACK_SIGNAL, LastActivity, last_activity, place_in
-from bft.replica.storage.snapshot import DAMAGE_REPORT
+from bft.storage.snapshot import DAMAGE_REPORT
 
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in ')  # as faulthandler writes it, the innermost first
 _RESTART_SUFFICES: Final = (

@@ -14,7 +14,7 @@ from bft.common.input_files import read_text
 from bft.common.quantities import time_text
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, OLD_CA_DIRECTORY, REPLICA_CERTIFICATE
-from bft.replica.storage.scratch import contents_of
+from bft.storage.scratch import contents_of
 from bft_crypto.ca import (
     BACKDATE,
     LEAF_DAYS,

@@ -5,7 +5,7 @@ from typing import Final
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.policy import closing_service
-from bft.execution.governance.policy import Policy, Rule
+from bft.governance.policy import Policy, Rule
 from bft.kv import prefix_end
 from bft.protocol.contract.grants import ALL_TABLES, ROOT, USE_SERVICE
 from bft.protocol.rules.limits import STORE_BYTES_MAX

@@ -24,9 +24,9 @@ from bft.ops.directory import (
     replica_directory,
 )
 from bft.ops.founding.certificates import add_identity, unusable_is_misconfigured
-from bft.replica.storage.directory import begin
-from bft.replica.storage.files import sync_directory, sync_tree
-from bft.replica.storage.scratch import contents_of, scratch_directory
+from bft.storage.directory import begin
+from bft.storage.files import sync_directory, sync_tree
+from bft.storage.scratch import contents_of, scratch_directory
 from bft_crypto.ca import REVOCATIONS_FILE, CertificateAuthority
 from bft_crypto.certificates import Role
 from bft_crypto.files import locked

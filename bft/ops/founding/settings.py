@@ -8,15 +8,15 @@ from typing import Final, NamedTuple
 from bft.common.config import ClusterConfig
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.settings import PROTOCOL, Option, value_of
-from bft.common.releases.inspection import inspect_release
 from bft.errors import ConfigurationError
-from bft.execution.governance.settings import decode_settings
+from bft.governance.settings import decode_settings
 from bft.ops.directory import ClusterDirectory
 from bft.ops.releases import installed_release, last_in_force, release_with
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.store_hooks import StoreHooks
 from bft.protocol.rules.bounds import Bounds
 from bft.protocol.rules.limits import TIMEOUTS
+from bft.releases.inspection import inspect_release
 
 _EFFECTS: Final = {
     "history_seconds": "older history is REMOVED permanently, unless the value is 0",

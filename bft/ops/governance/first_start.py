@@ -29,7 +29,6 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.first_start import FirstStartOrder
 from bft.common.quantities import duration_text, size_text
 from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
-from bft.execution.state.snapshot import Snapshot
 from bft.ops.directory import local_epochs, replicas_by_key
 from bft.ops.founding.certificates import load_administrator, unusable_is_misconfigured
 from bft.ops.founding.new_cluster import joining_card
@@ -40,9 +39,10 @@ from bft.ops.running.readiness import NotReady
 from bft.ops.status.replica_status import read_process, read_status
 from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
-from bft.replica.storage.backup import read_genesis
-from bft.replica.storage.block_file import scratch_blocks
-from bft.replica.storage.first_start import Marker
+from bft.state.snapshot import Snapshot
+from bft.storage.backup import read_genesis
+from bft.storage.block_file import scratch_blocks
+from bft.storage.first_start import Marker
 from bft_crypto.keys import SigningKey
 
 _ANSWER_S: Final = 4.0

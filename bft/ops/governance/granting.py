@@ -7,7 +7,7 @@ from typing import Final
 from bft.client.admin import VALID_NS
 from bft.common.config.policy import read_keys
 from bft.errors import ApplicationError, ConfigurationError, InvalidArgument
-from bft.execution.governance.policy import Policy, Rule, require_rule
+from bft.governance.policy import Policy, Rule, require_rule
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.policy_file import propose_policy, whole_policy
 from bft.protocol.contract.grants import ACCESSES, ROOT

@@ -17,8 +17,8 @@ from bft.common.config.cards import Card, CardReplica
 from bft.common.proofs.audit import AuditAnswer
 from bft.common.proofs.changes import MemberChange
 from bft.errors import ApplicationError, ConfigurationError, InvalidArgument, InvalidMessage
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.governance.policy import Policy, Rule
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import Policy, Rule
 from bft.ops.directory import (
     ADMINISTRATOR_KEY,
     CA_DIRECTORY,

@@ -9,8 +9,8 @@ from bft.client.admin import VALID_NS, Admin
 from bft.client.identity import DEVELOPMENT_MARKER
 from bft.common.config.policy import load_policy
 from bft.errors import ApplicationError, ConfigurationError
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.policy import Policy, PolicyChange
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Policy, PolicyChange
 from bft.ops.descriptions.commands import describe_policy_change
 from bft.ops.descriptions.policy_effects import policy_effects
 from bft.ops.governance.approvals import Administrator

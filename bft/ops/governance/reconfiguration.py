@@ -24,11 +24,8 @@ from bft.common.net.tcp import explain
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import KNOWN_EPOCHS
 from bft.errors import BftError, InvalidArgument, InvalidMessage, NoQuorum, Outdated, ServiceError
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import Versions
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.remnants import Remnants
-from bft.execution.state.snapshot import Snapshot
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import Versions
 from bft.ops.descriptions.commands import identifier
 from bft.ops.directory import LEFT, REPLICA_KEY, ClusterDirectory, replica_directory, replicas_by_key
 from bft.ops.founding.certificates import CertificateRegistry
@@ -62,8 +59,11 @@ from bft.ops.status.releases import approved_releases
 from bft.ops.status.replica_status import read_process
 from bft.ops.status.versions import require_supported_version, versions_in_force
 from bft.protocol.quorum import Quorums
-from bft.replica.storage.backup import open_certificate, write_genesis
-from bft.replica.storage.block_file import scratch_blocks
+from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
+from bft.state.snapshot import Snapshot
+from bft.storage.backup import open_certificate, write_genesis
+from bft.storage.block_file import scratch_blocks
 from bft_crypto import files
 from bft_crypto.keys import destroy_key
 

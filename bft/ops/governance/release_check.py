@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from bft.common.releases.inspection import inspect_release
-from bft.common.releases.release import Release, find_release, find_source
-from bft.common.releases.search_path import is_part_of_python, neighbours_of, release_path
 from bft.errors import ConfigurationError, InvalidArgument, ServiceError
 from bft.ops.governance.time_zones import add_time_zones
 from bft.ops.progress import Report
 from bft.protocol.contract.loader import ServiceNotFound
+from bft.releases.inspection import inspect_release
+from bft.releases.release import Release, find_release, find_source
+from bft.releases.search_path import is_part_of_python, neighbours_of, release_path
 
 
 def examine_release(

@@ -5,8 +5,8 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from bft.common.config.cluster import KEY_VALUE
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import UpgradeCommand, Versions
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import UpgradeCommand, Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.release_upgrade import ReleaseUpgrade
 from bft.ops.polling import polling

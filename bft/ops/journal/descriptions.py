@@ -19,9 +19,9 @@ from bft.common.escaping import plain, shortened
 from bft.common.proofs.journal_operations import JournalOperation
 from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import ApplicationError, InvalidMessage
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, decode_decision
-from bft.execution.governance.releases import Published
-from bft.execution.journal.records import JournalEvent
+from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
+from bft.governance.releases import Published
+from bft.journal.records import JournalEvent
 from bft.kv.summaries import KeyChange, Keys, name_of, summary_of
 from bft.ops.descriptions.commands import describe_command, identifier
 from bft.protocol.contract.canonical import call_in, loads, on_behalf

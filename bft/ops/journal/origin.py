@@ -17,17 +17,17 @@ from bft.common.config.replica import ReplicaConfig, load_replica
 from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs
 from bft.common.proofs.journal_roots import with_proofs
 from bft.errors import EnvironmentFailure, InvalidArgument, VerificationFailed
-from bft.execution.journal.hashes import HashTree
-from bft.execution.journal.segments import NotKept, Segments
-from bft.execution.journal.sizes import NOTE_BYTES_MAX
+from bft.journal.hashes import HashTree
+from bft.journal.segments import NotKept, Segments
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.ops.checkpoints import fresh_checkpoint
 from bft.ops.directory import local_epochs
 from bft.ops.journal.archive.files import PRIVATE, load_proofs, read_bounded
 from bft.ops.progress import Report, ignore
 from bft.protocol.contract.canonical import DECLARATIONS
 from bft.protocol.messages import Seq
-from bft.replica.storage import journal
-from bft.replica.storage.hash_file import HASHES, SparseFile
+from bft.storage import journal
+from bft.storage.hash_file import HASHES, SparseFile
 from bft_crypto.merkle import Edge, consistency_proof
 
 _DECLARATIONS_S: Final = 5.0  # short, because a sync may succeed without a quorum

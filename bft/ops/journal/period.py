@@ -12,16 +12,16 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import ConfigurationError, Outdated
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.revocations import Revocations
-from bft.execution.governance.versions import UnknownVersion, Versions
 from bft.execution.paused import Paused
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.service_calls import Layout, layout_of, require_layout
+from bft.governance.revocations import Revocations
+from bft.governance.versions import UnknownVersion, Versions
 from bft.ops.journal.releases import StatedReleases
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import Batch, Digest, Seq
 from bft.protocol.rules.versions import NEWEST
-from bft.replica.storage.block_file import ScratchBlocks
+from bft.storage.block_file import ScratchBlocks
 from bft_crypto.merkle import Edge
 
 

@@ -11,8 +11,8 @@ from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.journal_path import JournalPath, SignedEntry
 from bft.common.proofs.receipt import Receipt, calls_of, receipt_of_call
 from bft.errors import BftError, VerificationFailed
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.sizes import NOTE_BYTES_MAX
+from bft.journal.entries import JournalEntry
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.ops.journal.archive.files import CHECKPOINT, PUBLIC, read_bounded
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.replay import MissingBatches

@@ -18,15 +18,15 @@ from typing import Final, NamedTuple
 
 from bft.common.config import ClusterConfig
 from bft.common.config.cluster import KEY_VALUE
-from bft.common.releases.kept import find_by_digest
-from bft.common.releases.release import Release
-from bft.common.releases.search_path import RELEASE_PATH
 from bft.errors import InvalidArgument, ServiceError
-from bft.execution.governance.versions import is_code_digest
+from bft.governance.versions import is_code_digest
 from bft.ops.journal.releases import ReleaseHistory, StatedReleases, Statement
 from bft.ops.releases import installed_release
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
+from bft.releases.kept import find_by_digest
+from bft.releases.release import Release
+from bft.releases.search_path import RELEASE_PATH
 
 _NAMED: Final = re.compile(r"(?P<code>\w+)@(?:(?P<cluster>.+):)?(?P<first>[1-9][0-9]{0,18})")
 _CANDIDATES_MAX: Final = 4  # of each replica, so that a faulty one cannot displace those of another

@@ -19,13 +19,10 @@ from bft.common.escaping import plain
 from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.common.quantities import time_text
-from bft.common.releases.runtime import Runtime, runtime_of
 from bft.errors import BftError, ExitCode, InvalidArgument, VerificationFailed
-from bft.execution.governance.versions import Versions
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.tree import edge_in
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.snapshot import Snapshot
+from bft.governance.versions import Versions
+from bft.journal.entries import JournalEntry
+from bft.journal.tree import edge_in
 from bft.ops.evidence_file import open_evidence
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
@@ -35,9 +32,12 @@ from bft.ops.journal.release_choice import Code, ReleaseChoice, ReleasePeriod
 from bft.ops.journal.releases import ReleaseHistory, StatedReleases, history_of
 from bft.ops.journal.restored_state import first_difference
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Seq
-from bft.replica.storage import backup as backups
-from bft.replica.storage.backup import StoredBatch
-from bft.replica.storage.block_file import scratch_blocks
+from bft.releases.runtime import Runtime, runtime_of
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft.storage import backup as backups
+from bft.storage.backup import StoredBatch
+from bft.storage.block_file import scratch_blocks
 from bft_crypto.verifier import verify
 
 _KEY_SHOWN: Final = 120  # bytes

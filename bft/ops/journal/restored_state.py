@@ -12,19 +12,19 @@ from bft.common.config import ClusterConfig
 from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import EnvironmentFailure, Outdated
-from bft.execution.governance.audit_trail import AuditTrail, Restore
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.revocations import Revocations
 from bft.execution.position import position_in, restored_state
-from bft.execution.state.keyspace import KeySpace
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.store import SystemRecords
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import system_key
-from bft.execution.state.working_tree import WorkingTree
+from bft.governance.audit_trail import AuditTrail, Restore
+from bft.governance.pending_commands import CommandKind
+from bft.governance.revocations import Revocations
 from bft.protocol.messagepack import pack_strict, unpack
 from bft.protocol.messages import Seq
 from bft.protocol.rules.versions import nearest_rules
+from bft.state.keyspace import KeySpace
+from bft.state.snapshot import Snapshot
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import system_key
+from bft.state.working_tree import WorkingTree
 
 
 class OldState(NamedTuple):

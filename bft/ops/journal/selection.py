@@ -15,8 +15,8 @@ from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.common.quantities import time_text
 from bft.errors import InvalidArgument
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.records import JournalEvent
+from bft.journal.entries import JournalEntry
+from bft.journal.records import JournalEvent
 from bft.kv.summaries import Keys
 from bft.ops.descriptions.commands import describe_release_in_force
 from bft.ops.journal.archive.reader import Archive

@@ -38,9 +38,9 @@ from bft.ops.journal.witnesses import Witness, WitnessClient
 from bft.ops.metrics_file import write_metrics
 from bft.ops.progress import Report, ignore
 from bft.protocol.messages import Seq
-from bft.replica.storage import files
-from bft.replica.storage.directory import DirectoryLock
-from bft.replica.storage.scratch import contents_of
+from bft.storage import files
+from bft.storage.directory import DirectoryLock
+from bft.storage.scratch import contents_of
 
 _COMMIT_S: Final = 5.0  # at most this much work is lost in a crash
 _GAPS_S: Final = 60.0  # the interval at which a follower tries to fill the gaps

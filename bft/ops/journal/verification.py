@@ -19,10 +19,10 @@ from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs
 from bft.common.proofs.journal import ProvenCheckpoint, validate_entry, verify_checkpoint
 from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories, compare
 from bft.errors import EnvironmentFailure, VerificationFailed
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.hashes import HashTree, Run
-from bft.execution.journal.segments import NotKept
-from bft.execution.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile
+from bft.journal.entries import JournalEntry
+from bft.journal.hashes import HashTree, Run
+from bft.journal.segments import NotKept
+from bft.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile
 from bft.ops.journal.archive.files import (
     CHECKPOINT,
     EPOCHS,
@@ -48,7 +48,7 @@ from bft.ops.journal.archive.tiles import known_hashes, lower_tiles, proven_leav
 from bft.ops.journal.archive.writer import published_keys
 from bft.ops.progress import ignore
 from bft.protocol.messages import ReplicaId, Seq
-from bft.replica.storage.hash_file import HASHES, SparseFile
+from bft.storage.hash_file import HASHES, SparseFile
 from bft_crypto import merkle
 from bft_crypto.files import read_text
 from bft_crypto.merkle import Edge

@@ -22,11 +22,11 @@ from typing import Final, NamedTuple
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.replica import LOG_FILE as LOG_FILE  # noqa: PLC0414 (for the callers of `tail`)
 from bft.common.config.replica import OLDER_LOG_SUFFIX, load_replica
-from bft.common.releases.kept import START_RELEASE
-from bft.common.releases.release import top_level_of
-from bft.common.releases.search_path import RELEASE_PATH, isolated_environment
 from bft.errors import BftError
 from bft.protocol.contract.loader import ServiceNotFound
+from bft.releases.kept import START_RELEASE
+from bft.releases.release import top_level_of
+from bft.releases.search_path import RELEASE_PATH, isolated_environment
 from bft_crypto.passphrases import SECRET_VARIABLES
 
 PID_FILE: Final = "replica.pid"

@@ -29,9 +29,6 @@ from bft.errors import (
     Timeout,
     VerificationFailed,
 )
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.remnants import Remnants
-from bft.execution.state.snapshot import Snapshot
 from bft.ops.checkpoints import fresh_checkpoint
 from bft.ops.directory import ClusterDirectory, local_epochs
 from bft.ops.free_space import require_space, state_bytes
@@ -48,12 +45,15 @@ from bft.ops.status.observation import administrator_of, observe, open_present
 from bft.protocol.contract.canonical import DECLARATIONS
 from bft.protocol.messages import GENESIS, CertifiedBatch, CheckpointCertificate, Seq, StableCheckpoint
 from bft.protocol.quorum import Quorums
-from bft.replica.storage import backup as files
-from bft.replica.storage.block_file import scratch_blocks
-from bft.replica.storage.data_copy import copy_state, copy_wal, later_batches
-from bft.replica.storage.scratch import scratch_directory
-from bft.replica.storage.snapshot import STATE, decode_head, seq_in
-from bft.replica.storage.wal_format import Identity
+from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
+from bft.state.snapshot import Snapshot
+from bft.storage import backup as files
+from bft.storage.block_file import scratch_blocks
+from bft.storage.data_copy import copy_state, copy_wal, later_batches
+from bft.storage.scratch import scratch_directory
+from bft.storage.snapshot import STATE, decode_head, seq_in
+from bft.storage.wal_format import Identity
 from bft_crypto.certificates import Role
 
 _SAVE_S: Final = 60.0  # how long a fresh backup waits for the member's own replica to save the checkpoint

@@ -31,9 +31,7 @@ from bft.common.config import ClusterConfig
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import JournalBatch
-from bft.common.releases.release import Release
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.execution.state.snapshot import Snapshot
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.reexecution import Reexecution
@@ -43,8 +41,10 @@ from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_check
 from bft.ops.journal.restored_state import OldState
 from bft.ops.progress import ignore
 from bft.protocol.messages import Batch, ReplicaId, Seq
-from bft.replica.storage.backup import Backup, StoredBatch
-from bft.replica.storage.block_file import ScratchBlocks
+from bft.releases.release import Release
+from bft.state.snapshot import Snapshot
+from bft.storage.backup import Backup, StoredBatch
+from bft.storage.block_file import ScratchBlocks
 
 _TOO_MANY: Final = "more than f replicas have lied, or their keys were stolen; omit the backup that you distrust"
 

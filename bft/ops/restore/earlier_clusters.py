@@ -15,7 +15,7 @@ from typing import NamedTuple
 from bft.common.config import short_id
 from bft.common.input_files import read_file
 from bft.errors import InvalidArgument, ServiceError, VerificationFailed
-from bft.execution.governance.audit_trail import Restore
+from bft.governance.audit_trail import Restore
 from bft.ops.directory import CLUSTER_FILE
 from bft.ops.journal.archive.opening import Progress, open_archive
 from bft.ops.journal.archive.reader import Archive
@@ -27,8 +27,8 @@ from bft.ops.progress import ignore
 from bft.ops.releases import release_folders_near
 from bft.ops.restore.backup_replay import choose_batches
 from bft.protocol.messages import Seq
-from bft.replica.storage import backup as backups
-from bft.replica.storage.block_file import scratch_blocks
+from bft.storage import backup as backups
+from bft.storage.block_file import scratch_blocks
 from bft_crypto import digests
 
 

@@ -10,15 +10,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from bft.common.releases.kept import keep
-from bft.common.releases.release import find_release
 from bft.errors import EnvironmentFailure, ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_space import require_space
 from bft.ops.machines import ssh
 from bft.ops.machines.hosts import AS_USER, BFT, Unit
 from bft.ops.machines.service_check import SERVICE_LINK
-from bft.replica.storage.journal import JOURNAL, segment_name
+from bft.releases.kept import keep
+from bft.releases.release import find_release
+from bft.storage.journal import JOURNAL, segment_name
 
 _TIMEOUT_S: Final = 3600.0
 _LINES_MAX: Final = 256  # messages, and headers of files that were not asked for by name

@@ -16,11 +16,10 @@ from bft.common.input_files import read_file
 from bft.common.proofs.epochs import load_epochs
 from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import ConfigurationError, Outdated, VerificationFailed
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.ports import RevokedCertificates
-from bft.execution.governance.revocations import Revocations
-from bft.execution.journal.tree import edge_in
-from bft.execution.state.system_records import SystemRecord
+from bft.governance.policy import Policy
+from bft.governance.ports import RevokedCertificates
+from bft.governance.revocations import Revocations
+from bft.journal.tree import edge_in
 from bft.ops.directory import ADMINISTRATOR_KEY, CA_DIRECTORY, LIBRARIES, RESTORED_FROM
 from bft.ops.founding import new_cluster
 from bft.ops.founding.certificates import unusable_is_misconfigured
@@ -40,6 +39,7 @@ from bft.ops.releases import release_folders_near
 from bft.ops.restore.backup import open_backups
 from bft.ops.restore.backup_replay import BackedUpState
 from bft.protocol.messages import Batch, RequestKind
+from bft.state.system_records import SystemRecord
 from bft_crypto.ca import KEY_FILE, read_public, read_revocations
 from bft_crypto.files import replace as replace_file
 from bft_crypto.key_files import Protection, protection_of

@@ -8,8 +8,6 @@ from contextlib import suppress
 from shlex import quote
 
 from bft.common.config.cluster import KEY_VALUE
-from bft.common.releases.kept import START_RELEASE, find_by_digest, keep, start_with
-from bft.common.releases.release import Release, find_release
 from bft.errors import BftError
 from bft.ops.directory import RESTORED_RELEASE, ClusterDirectory
 from bft.ops.progress import Report, ignore
@@ -17,6 +15,8 @@ from bft.ops.releases import check_start, inspected, installed_release, notes_of
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import Approved, approved_releases, overriding_releases
 from bft.protocol.quorum import Quorums
+from bft.releases.kept import START_RELEASE, find_by_digest, keep, start_with
+from bft.releases.release import Release, find_release
 
 
 def _has_local_code(cluster: ClusterDirectory) -> bool:

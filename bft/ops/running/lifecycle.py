@@ -8,7 +8,6 @@ from bft.client import connect
 from bft.client.admin import Admin
 from bft.common.config import short_id
 from bft.common.config.cluster import KEY_VALUE
-from bft.common.releases.kept import keep
 from bft.errors import BftError, InvalidArgument
 from bft.ops.directory import ClusterDirectory
 from bft.ops.polling import polling
@@ -21,6 +20,7 @@ from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import observe, open_present
 from bft.ops.status.releases import Approved, approved_releases
 from bft.protocol.quorum import Quorums
+from bft.releases.kept import keep
 
 _POLL_S: Final = 0.1
 _SETTLING_S: Final = 3.0  # for replicas that have just started to connect to each other

@@ -3,8 +3,6 @@
 from collections.abc import Sequence
 from shlex import quote
 
-from bft.common.releases.kept import keep
-from bft.common.releases.release import Release
 from bft.errors import ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report
@@ -22,6 +20,8 @@ from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation
 from bft.ops.status.releases import approved_releases, overriding_releases
 from bft.protocol.quorum import Quorums
+from bft.releases.kept import keep
+from bft.releases.release import Release
 
 
 def release_to_override(

@@ -8,11 +8,11 @@ from bft.common.config.replica import load_replica
 from bft.common.proofs.epochs import in_present_epoch
 from bft.errors import ForeignDataError
 from bft.ops.machines.launcher import replica_environment
-from bft.replica.storage import repair
-from bft.replica.storage.directory import DirectoryLock
-from bft.replica.storage.files import stopping_on_error
-from bft.replica.storage.recent_results import forget_results
-from bft.replica.storage.wal_format import Identity
+from bft.storage import repair
+from bft.storage.directory import DirectoryLock
+from bft.storage.files import stopping_on_error
+from bft.storage.recent_results import forget_results
+from bft.storage.wal_format import Identity
 
 
 class RepairResult(NamedTuple):

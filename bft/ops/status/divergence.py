@@ -32,14 +32,14 @@ from bft.common.net.resolver import timeout_after_lookup
 from bft.errors import BftError, InvalidMessage, NoQuorum
 from bft.execution.activity import and_others, name_of
 from bft.execution.event_log import is_event, readable_event
-from bft.execution.state.tree_keys import application_key
 from bft.execution.trace import ALIAS, BatchTrace
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.advice import LOCAL, Advice
 from bft.ops.status.finding import by_claim, listed
 from bft.protocol.contract.canonical import readable_call
 from bft.protocol.quorum import Quorums
-from bft.replica.storage.recent_results import read_trace
+from bft.state.tree_keys import application_key
+from bft.storage.recent_results import read_trace
 
 type Traces = Mapping[int, Callable[[int], BatchTrace | None]]  # by replica: reads the trace of a batch
 

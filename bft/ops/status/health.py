@@ -23,7 +23,7 @@ from bft.ops.status.view_changes import is_planned, view_changes_of
 from bft.protocol.parameters import MS, Parameters
 from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
-from bft.replica.storage.first_start import Marker
+from bft.storage.first_start import Marker
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from bft.common.config.status import ApprovedTerms, ReleaseStatus, ReportedStatus
-from bft.execution.governance.releases import ReleaseCommand
+from bft.governance.releases import ReleaseCommand
 from bft.ops.status.advice import Advice
 from bft.ops.status.finding import Finding, Kind, named, only
 from bft.ops.status.observation import Observation, answers

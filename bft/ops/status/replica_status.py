@@ -11,7 +11,7 @@ from msgspec.structs import asdict, fields
 from bft.common.codec.versions import UPGRADE_ADVICE
 from bft.common.config.status import Accusation, ProcessStatus, ReportedStatus
 from bft.common.escaping import plain
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.protocol.rules.limits import REPLICAS_MAX
 from bft.protocol.samples import INTERVAL_S, Sample
 

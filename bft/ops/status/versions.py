@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 
 from bft.errors import BftError, ExitCode
-from bft.execution.governance.versions import FIRST, Versions, is_code_digest
+from bft.governance.versions import FIRST, Versions, is_code_digest
 from bft.ops.status.advice import Advice
 from bft.ops.status.observation import Observation
 from bft.protocol.quorum import Quorums

@@ -18,18 +18,11 @@ from typing import Final, NamedTuple, cast
 
 from bft.common.config import ClusterConfig
 from bft.common.escaping import plain
-from bft.common.releases.child import Child, ChildFailed, Parent
-from bft.common.releases.inspection import inspect_release
-from bft.common.releases.release import Release
-from bft.common.releases.service_output import unheard
 from bft.errors import ServiceError
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.service_calls import Layout, layout_of, require_layout
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.progress import Report, ignore
 from bft.ops.restore.backup_replay import BackedUpState
 from bft.ops.trial.migration import REPORT_EVERY_S, cause_of, migrate
@@ -37,8 +30,15 @@ from bft.ops.trial.recent_calls import Call, RecentCalls, is_failure
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.results import decode_result
 from bft.protocol.rules.versions import NEWEST
-from bft.replica.storage.block_file import ScratchBlocks
+from bft.releases.child import Child, ChildFailed, Parent
+from bft.releases.inspection import inspect_release
+from bft.releases.release import Release
+from bft.releases.service_output import unheard
 from bft.service.stored_values import checks_of
+from bft.state.snapshot import Snapshot
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
+from bft.storage.block_file import ScratchBlocks
 
 _SHOWN_MAX: Final = 5
 _SHOWN_KEY_BYTES: Final = 120

@@ -9,10 +9,8 @@ from bft.common.escaping import plain
 from bft.common.quantities import duration_text
 from bft.consensus.clock import EMPTY_BATCH_GAP_NS
 from bft.errors import ApplicationError, ServiceError
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.tree_keys import application_key
+from bft.governance.versions import Versions
 from bft.ops.progress import Report, ignore
 from bft.protocol.contract.typed_hooks import MigrationReport
 from bft.protocol.rules.limits import MIGRATION_RETRY_DOUBLINGS_MAX, STORE_KEY_BYTES_MAX, TIMER_RETRY_NS
@@ -21,6 +19,8 @@ from bft.protocol.rules.versions import NEWEST
 from bft.service import migrations
 from bft.service.tables import Table
 from bft.service.typed import tables_of
+from bft.state.snapshot import Snapshot
+from bft.state.tree_keys import application_key
 
 _SHOWN_ROWS: Final = 5
 _SHOWN_CAUSE_LENGTH: Final = 200

@@ -14,11 +14,11 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import JournalBatch, verify_batch
 from bft.common.proofs.journal_operations import operations_of
 from bft.execution.activity import name_of
-from bft.execution.journal.segments import NotKept, Segments
+from bft.journal.segments import NotKept, Segments
 from bft.protocol.contract.results import NotOk, Ok
 from bft.protocol.messages import RequestKind, Seq
 from bft.protocol.rules.refusals import RefusalKind
-from bft.replica.storage.journal import JournalDirectory
+from bft.storage.journal import JournalDirectory
 
 _WINDOW_BATCHES: Final = 512
 _WINDOWS_MAX: Final = 16

@@ -15,8 +15,6 @@ from bft.client.admin import NoRight
 from bft.client.identity import identity_directory, load_identity
 from bft.common.config.replica import Durability, load_replica
 from bft.common.proofs.epochs import load_epochs
-from bft.common.releases.child import ChildFailed
-from bft.common.releases.release import Release
 from bft.errors import (
     BftError,
     ConfigurationError,
@@ -26,7 +24,7 @@ from bft.errors import (
     NoQuorum,
     ServiceError,
 )
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory, local_epochs, replicas_by_key
 from bft.ops.free_space import require_space, state_bytes
 from bft.ops.journal.reexecution import Reexecution
@@ -42,7 +40,9 @@ from bft.ops.trial.comparison import Comparison
 from bft.ops.trial.recent_calls import RecentCalls
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
-from bft.replica.storage.scratch import scratch_directory
+from bft.releases.child import ChildFailed
+from bft.releases.release import Release
+from bft.storage.scratch import scratch_directory
 
 _SPACE_FACTOR: Final = 5  # the backup, the state, the new rows and indexes, and room for a replica on the same disk
 _JOURNAL_S: Final = 60.0

@@ -1,4 +1,4 @@
-"""FROZEN: the state of the call that a confined release is executing; see `bft.common.releases.confinement`.
+"""FROZEN: the state of the call that a confined release is executing; see `bft.releases.confinement`.
 
 Each verdict depends only on the release's own code and on the call, so it is the same on every replica.
 """

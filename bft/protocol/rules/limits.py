@@ -43,7 +43,7 @@ LEAF_ENTRY_BYTES: Final = 40  # the size of an entry in a leaf, excluding its ke
 CHILD_ENTRY_BYTES: Final = 50  # the size of an entry in an inner node, excluding its key
 PART_ENTRIES_MIN: Final = 4  # in each part of a node that is split
 
-# --- when paths through the tree are charged: see `bft.execution.state.path_work`
+# --- when paths through the tree are charged: see `bft.state.path_work`
 
 EVEN_HEIGHT_MAX: Final = 4  # five levels hold a full store of short keys
 EVEN_LONG_KEYS_MAX: Final = 256  # the nodes of this many long keys stay in memory

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-# --- What a request declares: see `bft.consensus.scheduling.cost`.  Replicas use these prices before they know under
+# --- What a request declares: see `bft.protocol.cost`.  Replicas use these prices before they know under
 # --- which version a request will be executed, so they are the same in every version.
 
 REQUEST_COST: Final = 32 << 10  # a signature to verify, and a reply
@@ -51,7 +51,7 @@ class Prices(Struct, frozen=True, kw_only=True):
     peeked_block_bytes: int
     emit: int  # to write an event and its tenant's sum, and to remove the event later; each byte adds a unit
 
-    # --- paths through a tree with long keys: see `bft.execution.state.path_work`
+    # --- paths through a tree with long keys: see `bft.state.path_work`
     paid_path: int  # to walk a path whose nodes the batch has paid for
     path_node: int  # to walk any other path, for each node
     loaded_node_bytes_per_unit: int

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bft.common.config.status import THROTTLED_MAX, Delays, SlowOperation
-from bft.consensus.scheduling.cost import Tenant
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS, SECOND
 

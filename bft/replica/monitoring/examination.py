@@ -15,11 +15,11 @@ from bft.common.codec import Examine
 from bft.execution.activity import name_of
 from bft.execution.event_log import is_event
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.tree_keys import application_key
 from bft.execution.trace import ALIAS, Step
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import Seq
-from bft.replica.storage.recent_results import RecentResults
+from bft.state.tree_keys import application_key
+from bft.storage.recent_results import RecentResults
 from bft_crypto.names import member_of
 
 _VALUE_BYTES_MAX: Final = 16 << 10

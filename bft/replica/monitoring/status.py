@@ -16,8 +16,8 @@ from typing import Final, Protocol, runtime_checkable
 from msgspec.structs import asdict
 
 from bft import __version__
+from bft.authenticator import Authenticator
 from bft.common.codec import encode_body
-from bft.common.codec.auth import Authenticator
 from bft.common.codec.signer import KeySigner
 from bft.common.config.replica import ReplicaConfig
 from bft.common.config.settings import PROTOCOL, value_of
@@ -54,15 +54,15 @@ from bft.common.config.status import (
     WalTotals,
 )
 from bft.common.net.remote import Remote
-from bft.common.releases.runtime import Runtime
 from bft.consensus.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.execution.journal.segments import NotKept
+from bft.journal.segments import NotKept
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import DiskRoom
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.samples import Standing
 from bft.protocol.values.declarations import declarations_of
+from bft.releases.runtime import Runtime
 from bft.replica.disk_keeper import DiskKeeper
 from bft.replica.first_start import FirstStart
 from bft.replica.monitoring.observations import Observations
@@ -73,7 +73,7 @@ from bft.replica.rounds.accounts import Account, Resource
 from bft.replica.rounds.rounds import Rounds
 from bft.replica.scrub import Scrubber
 from bft.replica.service_watch import ServiceWatch
-from bft.replica.storage.directory import DataDirectory
+from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
 _WAITS_MAX: Final = 16  # tenants; enough that ten tenants with long queues cannot hide another one

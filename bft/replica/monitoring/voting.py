@@ -10,7 +10,7 @@ from bft.protocol.messages import View
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.voting import Obstacle
 from bft.replica.rounds.rounds import Rounds
-from bft.replica.storage.directory import DataDirectory
+from bft.storage.directory import DataDirectory
 
 _RECONNECT_GRACE_NS: Final = 40 * SECOND  # the name server of Kubernetes usually caches an address for 30 s
 _REASONS: Final = {

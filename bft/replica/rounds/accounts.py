@@ -20,7 +20,7 @@ from bft.common.codec import Limits
 from bft.common.net.allowance import Allowance
 from bft.common.net.clock import Clock
 from bft.common.net.strangers import STRANGERS_BYTES_MAX
-from bft.consensus.scheduling.cost import Tenant
+from bft.protocol.cost import Tenant
 from bft.protocol.messages import ReplicaId
 from bft.replica.rounds.ports import Ports, Transport
 from bft_crypto.certificates import Role

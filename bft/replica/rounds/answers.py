@@ -34,8 +34,8 @@ from bft.common.codec import (
 )
 from bft.consensus.events import Event, Instant, ReleaseCheckpoint
 from bft.consensus.replica import Replica
-from bft.execution.journal.archived import Archived
 from bft.execution.replicated_state import ReplicatedState
+from bft.journal.archived import Archived
 from bft.protocol.contract.results import abridge
 from bft.protocol.messages import FetchState, Refusal, Seq
 from bft.protocol.parameters import Parameters

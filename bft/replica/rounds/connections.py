@@ -15,7 +15,7 @@ from bft.common.codec import Limits
 from bft.common.net.remote import Remote
 from bft.consensus.effects import EVERY_CLIENT
 from bft.consensus.events import ClientGone, Connected, Event, Unreachable
-from bft.execution.governance.ports import RevokedCertificates
+from bft.governance.ports import RevokedCertificates
 from bft.protocol.messages import ClientKey, Refusal, ReplicaId
 from bft.protocol.rejections import Rejection
 from bft.replica.rounds.accounts import OUTGOING, STANDBYS_MAX, AccountedConnection, Accounts

@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from bft.consensus.scheduling.cost import UNIT_NS, Tenant
+from bft.protocol.cost import UNIT_NS, Tenant
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rules.prices import SMALL
 

@@ -10,9 +10,9 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from bft.common.codec import FetchHashes, Hashes
-from bft.execution.journal.hashes import Run
-from bft.execution.journal.kept import KeptJournal
-from bft.execution.journal.segments import NotKept
+from bft.execution.kept_journal import KeptJournal
+from bft.journal.hashes import Run
+from bft.journal.segments import NotKept
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS, SECOND
 from bft.replica.rounds.journal_fetch import ANSWER_NS

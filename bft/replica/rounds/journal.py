@@ -6,11 +6,10 @@ from typing import Final
 from bft.common.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Records
 from bft.consensus.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.execution.journal.archived import ArchiveReports
-from bft.execution.journal.kept import KeptJournal
-from bft.execution.journal.segments import NotKept
-from bft.execution.journal.tree import edge_in
-from bft.execution.state.snapshot import Snapshot
+from bft.execution.kept_journal import KeptJournal
+from bft.journal.archived import ArchiveReports
+from bft.journal.segments import NotKept
+from bft.journal.tree import edge_in
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS, SECOND
 from bft.replica.rounds.connections import Connections
@@ -19,6 +18,7 @@ from bft.replica.rounds.journal_fetch import JournalFetch
 from bft.replica.rounds.journal_signatures import JournalSignatures
 from bft.replica.rounds.outgoing import Outgoing
 from bft.replica.rounds.ports import Ports
+from bft.state.snapshot import Snapshot
 
 FIRST_SCRUB_NS: Final = 10 * SECOND  # after the first round
 _SCRUB_INTERVAL_NS: Final = 60 * SECOND  # between two passes

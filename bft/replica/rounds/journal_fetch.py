@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from bft.common.codec import Entries, FetchEntries, FetchRecords, Records
-from bft.execution.journal.kept import KeptJournal
-from bft.execution.journal.records import RecordsCheck
-from bft.execution.journal.segments import Head
-from bft.execution.journal.sizes import CHUNK_BYTES
+from bft.execution.kept_journal import KeptJournal
+from bft.journal.records import RecordsCheck
+from bft.journal.segments import Head
+from bft.journal.sizes import CHUNK_BYTES
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.parameters import MS, SECOND
 from bft_crypto.merkle import Edge

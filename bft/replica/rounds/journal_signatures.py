@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.common.codec import JournalSignature
-from bft.execution.journal.notes import JournalCheckpoint
+from bft.journal.notes import JournalCheckpoint
 from bft.protocol.messages import ReplicaId
 from bft.replica.rounds.ports import JournalPorts
 from bft_crypto.merkle import Edge

@@ -14,9 +14,8 @@ from bft.common.net.remote import Remote
 from bft.consensus.effects import Effect, Record
 from bft.consensus.events import Event
 from bft.consensus.scheduling.disk_guard import DiskUse
-from bft.execution.governance.pending_commands import PendingCommand
-from bft.execution.journal.kept import JournalFiles
-from bft.execution.state.snapshot import Snapshot
+from bft.execution.kept_journal import JournalFiles
+from bft.governance.pending_commands import PendingCommand
 from bft.protocol.messages import (
     Authenticated,
     CheckpointCertificate,
@@ -31,6 +30,7 @@ from bft.protocol.messages import (
     Seq,
     ViewChange,
 )
+from bft.state.snapshot import Snapshot
 
 
 class Transport(Protocol):
@@ -93,7 +93,7 @@ class Transport(Protocol):
 class Opener(Protocol):
     """Decodes frames and verifies their signatures, raising an exception if a frame is invalid.
 
-    See `bft.common.codec.auth.Authenticator`.
+    See `bft.authenticator.Authenticator`.
     """
 
     def open_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage: ...
@@ -192,7 +192,7 @@ class Process(Protocol):
         ...
 
     def sign_statement(self, subject: bytes) -> Authenticated[Request]:
-        """Sign a READY that makes a statement about a release.  See `bft.execution.governance.releases`."""
+        """Sign a READY that makes a statement about a release.  See `bft.governance.releases`."""
         ...
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:

@@ -1,4 +1,4 @@
-"""Answering the roll call for an approved membership change.  See `bft.execution.governance.roll_call`.
+"""Answering the roll call for an approved membership change.  See `bft.governance.roll_call`.
 
 A statement is sent to all backups, and each waits for it to be ordered as it would for a client's request.  Otherwise
 a faulty primary could omit one replica's statement, lose only that replica's trust, and so prevent its own removal.
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from bft.consensus.events import ClientRequest, Event, Instant
 from bft.consensus.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.roll_call import Spans
+from bft.governance.roll_call import Spans
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request
 from bft.replica.rounds.outgoing import Outgoing
 from bft.replica.rounds.ports import Process

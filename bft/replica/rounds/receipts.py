@@ -16,8 +16,8 @@ from bft.common.proofs.journal_path import SignedEntry
 from bft.common.proofs.receipt import Receipt, calls_of, receipt_of_call
 from bft.consensus.replica import Replica
 from bft.errors import VerificationFailed
-from bft.execution.journal.segments import NotKept
 from bft.execution.replicated_state import ReplicatedState
+from bft.journal.segments import NotKept
 from bft.protocol.contract.events import Subscription
 from bft.protocol.contract.users import decode_user
 from bft.protocol.messages import Seq

@@ -1,4 +1,4 @@
-"""The replicas' statements about releases, each carried in a READY (`bft.execution.governance.releases`).
+"""The replicas' statements about releases, each carried in a READY (`bft.governance.releases`).
 
 A replica that has a successor installed, or whose operator has overridden the approval, keeps announcing this until the
 state records it.
@@ -10,7 +10,7 @@ from typing import Final
 from bft.consensus.events import Instant
 from bft.consensus.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.roll_call import Spans
+from bft.governance.roll_call import Spans
 from bft.protocol.messages import Authenticated, ReplicaId, Request
 from bft.replica.rounds.outgoing import Outgoing
 from bft.replica.rounds.ports import Process

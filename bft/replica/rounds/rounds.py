@@ -18,12 +18,12 @@ from bft.consensus import effects as fx
 from bft.consensus.effects import Effect, Record
 from bft.consensus.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
 from bft.consensus.replica import Replica
-from bft.consensus.scheduling.cost import UNIT_NS, Tenant
 from bft.consensus.timers import earliest
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.releases import subject_of
-from bft.execution.journal.kept import PausedSegment
+from bft.execution.kept_journal import PausedSegment
 from bft.execution.paused import Paused
+from bft.governance.releases import subject_of
+from bft.protocol.cost import UNIT_NS, Tenant
 from bft.protocol.messages import Authenticated, CheckpointCertificate, NewView, Request, RequestKind, ShortNewView
 from bft.protocol.parameters import MS, Parameters
 from bft.protocol.rejections import Rejection

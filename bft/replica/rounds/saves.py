@@ -6,11 +6,11 @@ from typing import Final
 from bft.consensus.events import DiskMeasured, Event, SnapshotSaved
 from bft.consensus.scheduling.disk_guard import DiskUse, room_of
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.snapshot import Snapshot
 from bft.protocol.messages import GENESIS, CheckpointCertificate, DiskRoom, Seq
 from bft.protocol.parameters import MS, SECOND
 from bft.replica.rounds.journal import JournalKeeper
 from bft.replica.rounds.ports import Ports
+from bft.state.snapshot import Snapshot
 
 LAG_BYTES_MAX: Final = 64 << 20  # how much the WAL may grow while a stable checkpoint is not yet durable
 RETRY_NS: Final = 2 * SECOND  # after this time a full disk may have free space

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.proposal_store import PendingCommands
-from bft.execution.governance.settings import encode_settings
-from bft.execution.governance.versions import Versions
+from bft.governance.proposal_store import PendingCommands
+from bft.governance.settings import encode_settings
+from bft.governance.versions import Versions
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Authenticated, Digest, Outcome, Request, Seq
 from bft.protocol.rules.limits import PROPOSALS_PER_MEMBER_MAX

@@ -11,8 +11,8 @@ from bft import kv
 from bft.client import ResultLost
 from bft.client.protocol.collector import AcceptedOutcome
 from bft.errors import ApplicationError, BftError
-from bft.execution.governance.pending_commands import CommandKind, encode_decision
-from bft.execution.governance.policy import Policy
+from bft.governance.pending_commands import CommandKind, encode_decision
+from bft.governance.policy import Policy
 from bft.kv.encoding import encode_lease_grant, encode_lease_keep_alive
 from bft.protocol.messages import WANTS_CHECKPOINT, Authenticated, ClientKey, Digest, ReplicaId, Request, RequestKind
 from bft.sim import typed_service

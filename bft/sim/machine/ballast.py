@@ -13,7 +13,7 @@ during a run, both by age and by size.
 import random
 from typing import Final
 
-from bft.execution.state.keyspace import KeySpace
+from bft.state.keyspace import KeySpace
 
 PREFIX: Final = b"~"  # no key of the service starts with this
 SHORT_HISTORY: Final = {"history_seconds": 1, "history_bytes": 5_000}  # options of the service

@@ -6,10 +6,12 @@ All replicas share a bug in the tree, so they would agree on a wrong root.  Comp
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 
-from bft.execution.state import blocks as block_cache
-from bft.execution.state import working_tree
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.nodes import (
+from bft.protocol.invariants import InvariantViolated
+from bft.protocol.rules.limits import LONG_KEY_BYTES
+from bft.state import blocks as block_cache
+from bft.state import working_tree
+from bft.state.blocks import Blocks
+from bft.state.nodes import (
     NODE_MEMORY_BYTES,
     TreeNode,
     decode_node,
@@ -18,10 +20,8 @@ from bft.execution.state.nodes import (
     name_of,
     record_value,
 )
-from bft.execution.state.quotas import Usage
-from bft.execution.state.snapshot import Snapshot
-from bft.protocol.invariants import InvariantViolated
-from bft.protocol.rules.limits import LONG_KEY_BYTES
+from bft.state.quotas import Usage
+from bft.state.snapshot import Snapshot
 
 _Records = dict[bytes, tuple[bytes, int]]  # each key's value and accounted size
 _is_sound = lru_cache(256)(is_sound)  # all replicas have the same blocks

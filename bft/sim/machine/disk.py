@@ -1,6 +1,6 @@
 """A simulated replica's disk, containing an append-only WAL with a durable prefix, and the saved state.
 
-The rules in `bft.replica.storage.records` decide which entries survive a truncation and which are replayed at startup.
+The rules in `bft.storage.records` decide which entries survive a truncation and which are replayed at startup.
 """
 
 import random
@@ -12,13 +12,13 @@ from msgspec import Struct
 
 from bft.common.codec import Limits
 from bft.consensus.effects import Record, batch_in
-from bft.execution.state.blocks import MemoryBlockStore
 from bft.protocol.invariants import InvariantViolated
 from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, Digest, Seq
 from bft.protocol.parameters import Beginning
-from bft.replica.storage import records as wal
-from bft.replica.storage.release_note import ReleaseNote
 from bft.sim.machine.journal import MemoryJournal
+from bft.state.blocks import MemoryBlockStore
+from bft.storage import records as wal
+from bft.storage.release_note import ReleaseNote
 
 
 @dataclass(frozen=True, slots=True)

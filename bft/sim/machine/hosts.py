@@ -12,12 +12,11 @@ from bft.consensus.events import Event, Start, StateDamaged, TransferLeadership
 from bft.consensus.ports import Signer
 from bft.consensus.replica import Replica
 from bft.consensus.scheduling.disk_guard import DiskUse
-from bft.execution.governance.pending_commands import PendingCommand
-from bft.execution.governance.ports import MemberKeys
-from bft.execution.governance.roll_call import ready_statement
-from bft.execution.governance.versions import UnknownVersion
 from bft.execution.own_release import OwnRelease
-from bft.execution.state.snapshot import Snapshot
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.ports import MemberKeys
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import UnknownVersion
 from bft.protocol.invariants import InvariantViolated, invariant
 from bft.protocol.messages import Authenticated, CheckpointCertificate, ClientKey, ReplicaId, Request, Seq
 from bft.replica.rounds.connections import REPLACED
@@ -43,6 +42,7 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
 from bft.sim.typed_service import PREDECESSOR, SUCCESSOR, Release
+from bft.state.snapshot import Snapshot
 
 AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)
 _OPERATION_NS = 10_000  # to execute an operation, in runs where work takes time

@@ -5,11 +5,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-from bft.execution.journal.hashes import HashTree, Run
-from bft.execution.journal.kept import JournalDisk, UnprovenSegment
-from bft.execution.journal.notes import read_note
-from bft.execution.journal.records import NewOutcome, decode_record
-from bft.execution.journal.segments import NotKept, Segments
+from bft.execution.kept_journal import JournalDisk, UnprovenSegment
+from bft.journal.hashes import HashTree, Run
+from bft.journal.notes import read_note
+from bft.journal.records import NewOutcome, decode_record
+from bft.journal.segments import NotKept, Segments
 from bft.protocol.messages import Digest, Outcome, Seq
 from bft.replica.rounds.ports import JournalPorts
 from bft.sim.signatures.symbolic import symbolic_replica

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, Self, cast
 
+from bft.authenticator import Authenticator
 from bft.common.codec import FrameMessage, Limits, MessageType, encode_body, encode_payload
-from bft.common.codec.auth import Authenticator
 from bft.common.codec.replies import open_early_reply, open_refusal, open_replies
 from bft.common.codec.signer import KeySigner
 from bft.consensus.effects import Record
@@ -23,8 +23,8 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.replica.rounds.ports import Opener
-from bft.replica.storage.records import decode_record, encode_record
 from bft.sim.signatures.symbolic import Registry, Sealed, nested, private_key
+from bft.storage.records import decode_record, encode_record
 from bft_crypto.signatures import Domain
 
 _DOMAIN = Domain("simulated", 1)

@@ -10,7 +10,7 @@ from bft.common.codec.frames import frame_type
 from bft.common.net.remote import Remote
 from bft.consensus.effects import Record
 from bft.errors import ApplicationError, InvalidMessage
-from bft.execution.governance.ports import CertifiedClient, RevokedCertificates
+from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.protocol.messagepack import pack_strict
 from bft.protocol.messages import (
     Authenticated,
@@ -97,7 +97,7 @@ class Sealed(bytes):
 
 
 class Registry:
-    """A record of all signed statements in one simulation, which replaces `bft.common.codec.auth`.
+    """A record of all signed statements in one simulation, which replaces `bft.authenticator`.
 
     A statement is genuine only if that exact object was returned by a signer, so verification is a set lookup.  The
     registry keeps every statement alive, so object identities are never reused.
@@ -148,7 +148,7 @@ class Registry:
         return genuine
 
     def accepts(self, message: PeerMessage) -> bool:
-        """Return whether `bft.common.codec.auth` would accept the message."""
+        """Return whether `bft.authenticator` would accept the message."""
         return all(self.is_genuine(statement) for statement in verified_in(message))
 
     # --- the wire format: here simply the message object

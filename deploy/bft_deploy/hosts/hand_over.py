@@ -14,8 +14,8 @@ from bft.ops.machines.hosts import SUDO, add_directories
 from bft.ops.progress import Report
 from bft.ops.running.units import Units
 from bft.ops.status.observation import Observation, observe
-from bft.replica.storage.files import sync_directory
-from bft.replica.storage.first_start import Marker
+from bft.storage.files import sync_directory
+from bft.storage.first_start import Marker
 from bft_deploy.hosts import plan, survey
 from bft_deploy.hosts.failures import Failures
 from bft_deploy.hosts.plan import Placed, Step

@@ -11,8 +11,6 @@ from typing import Any, Final
 from bft.common.config import Address
 from bft.common.config.address_overrides import ADDRESSES_FILE
 from bft.common.escaping import plain
-from bft.common.releases.kept import KEPT_RELEASES, keep, kept_at
-from bft.common.releases.release import Release
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
 from bft.ops.machines.hosts import CURRENT
 from bft.ops.machines.service_check import RELEASES, SERVICE_LINK, check_command
@@ -24,6 +22,8 @@ from bft.ops.running.units import Units
 from bft.ops.status.releases import approved_releases, is_overridden, release_of
 from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
+from bft.releases.kept import KEPT_RELEASES, keep, kept_at
+from bft.releases.release import Release
 from bft_deploy.hosts import plan, probe, software, survey
 from bft_deploy.hosts.failures import Failures
 from bft_deploy.hosts.hand_over import HandOver

@@ -14,7 +14,7 @@ from bft.ops.directory import ClusterDirectory, replicas_by_key
 from bft.ops.founding.joining import expected_replicas
 from bft.ops.machines.placement import refuse_if_in_pods
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe, open_present
-from bft.replica.storage.first_start import Marker
+from bft.storage.first_start import Marker
 from bft_deploy.hosts import probe
 from bft_deploy.hosts.plan import Replica
 from bft_deploy.hosts.survey import KEY

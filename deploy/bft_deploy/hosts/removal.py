@@ -12,7 +12,7 @@ from bft.ops.machines import ssh
 from bft.ops.machines.hosts import AS_USER, SUDO, Unit, forget_directory
 from bft.ops.progress import Report, ignore
 from bft.protocol.quorum import Quorums
-from bft.replica.storage.repair import ASIDE
+from bft.storage.repair import ASIDE
 from bft_deploy.hosts import plan, survey
 from bft_deploy.hosts.failures import Failures
 from bft_deploy.hosts.inventory import Inventory

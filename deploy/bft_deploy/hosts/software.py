@@ -8,12 +8,12 @@ from typing import NamedTuple
 from bft import __version__
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.input_files import read_text
-from bft.common.releases.release import Release, find_release
 from bft.errors import ConfigurationError, ServiceError
 from bft.ops.directory import LIBRARIES, RESTORED_RELEASE, ClusterDirectory
 from bft.ops.progress import Report
 from bft.ops.releases import installed_for, release_with
 from bft.ops.status.releases import Approved
+from bft.releases.release import Release, find_release
 from bft_deploy.shipped import LOCK, UNIT, deployment_files, own_wheel
 
 

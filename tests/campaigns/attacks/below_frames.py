@@ -18,9 +18,9 @@ from bft.client.identity import load_identity
 from bft.common.codec import Heartbeat, Hello, MessageType, Query, encode_frame
 from bft.common.config import Address, load_cluster
 from bft.common.config.replica import load_replica
-from bft.execution.state.transfer import TOP
 from bft.protocol.messages import FetchState
 from bft.replica.identity import OwnIdentity
+from bft.state.transfer import TOP
 from tests.campaigns.attacks.records import RawTls, connect
 
 FRAME_BYTES: Final = 1_600_000

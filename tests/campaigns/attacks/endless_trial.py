@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from bft.consensus.liveness import terms
-from bft.replica import run
+from bft.replica.run import run
 
 if __name__ == "__main__":
     with patch.object(terms, "_TRIAL", math.inf):

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 import aiohttp
 
-from bft.execution.governance.policy import Policy
 from bft.gateways.limits import OWN_BYTES
+from bft.governance.policy import Policy
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.service import ACT_FOR_USERS

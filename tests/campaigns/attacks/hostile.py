@@ -33,7 +33,7 @@ from bft.common.config import Address, ClusterConfig, load_cluster
 from bft.common.config.first_values import first_values
 from bft.common.config.replica import load_replica
 from bft.common.net.connection import TICK_S
-from bft.execution.governance.pending_commands import CommandKind, encode_decision
+from bft.governance.pending_commands import CommandKind, encode_decision
 from bft.protocol.messages import WANTS_CHECKPOINT, Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.replica import identity as replica_identity

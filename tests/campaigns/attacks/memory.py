@@ -21,7 +21,7 @@ from bft.common.config.replica import load_replica
 from bft.consensus.effects import Effect
 from bft.consensus.events import Event, Instant, Start
 from bft.consensus.replica import Replica
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
@@ -41,9 +41,9 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
-from bft.replica import run
 from bft.replica.identity import OwnIdentity
 from bft.replica.memory import memory_bytes
+from bft.replica.run import run
 from bft_crypto.keys import PrivateKey
 from tests.campaigns.attacks.hostile import UNKNOWN_SESSION, Connection
 from tests.e2e.harness import ROOT

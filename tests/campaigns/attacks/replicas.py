@@ -14,7 +14,6 @@ from bft.common.codec.signer import KeySigner
 from bft.common.config import load_cluster
 from bft.consensus.effects import Broadcast, Effect, Send
 from bft.consensus.events import ClientRequest, Event, Received
-from bft.execution.state.transfer import TOP
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -27,11 +26,12 @@ from bft.protocol.messages import (
     RequestId,
     RequestKind,
 )
-from bft.replica import run
+from bft.replica.run import run
 from bft.sim.behaviours.base import MS, Behaviour
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.lie_counter import LieCounter
 from bft.sim.behaviours.replica import ByzantineReplica
+from bft.state.transfer import TOP
 from bft_crypto.keys import PrivateKey
 from tests.campaigns.attacks.table import VICTIM
 

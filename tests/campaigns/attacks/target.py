@@ -15,7 +15,7 @@ from subprocess import PIPE
 from typing import Any, Final, cast
 
 import bft
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port

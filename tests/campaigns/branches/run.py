@@ -19,7 +19,8 @@ ROOT = Path(__file__).parents[3]
 _WORK = ROOT / "build" / "coverage-sim"
 _COVERAGE = (sys.executable, "-m", "coverage")
 _PURE_NET = [f"bft/common/net/{name}.py" for name in ("allowance", "greeting", "in_transit", "strangers")]
-_MEASURED = ",".join(["bft/consensus/*", "bft/replica/rounds/*", "bft/protocol/quorum.py", *_PURE_NET])
+_PROTOCOL = [f"bft/protocol/{name}.py" for name in ("cost", "pace", "quorum", "ration")]
+_MEASURED = ",".join(["bft/consensus/*", "bft/replica/rounds/*", *_PROTOCOL, *_PURE_NET])
 _DENSE_IN_A_PART = 500
 _LONG_IN_A_PART = 20
 

@@ -21,12 +21,12 @@ from bft.consensus.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
 from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.transfer import answer_for
 from bft.protocol.messages import Batch
 from bft.service import Context, DueTimes, Service
 from bft.sim.machine.releases import SimulatedReleases
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft.state.transfer import answer_for
 from tests.campaigns.fuzz.model import require
 from tests.campaigns.fuzz.services import RELEASES, Imported, Plan
 

@@ -11,8 +11,8 @@ from typing import Any, cast
 from bft.common.codec.signer import KeySigner
 from bft.consensus.ports import BatchOutcomes
 from bft.errors import BftError
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import Versions
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.release_choice import NamedCode, Standing
 from bft.ops.restore.earlier_clusters import replay_journal
@@ -29,10 +29,10 @@ from tests.campaigns.fuzz.followers import (
 from tests.campaigns.fuzz.model import Violation, require
 from tests.campaigns.fuzz.services import RELEASES, SERVICE, Plan
 from tests.helpers.checkpoints import blocks_at, restored_blocks
-from tests.unit.execution.governance.consortium import certificate, key_of
-from tests.unit.execution.governance.retired_keys import certified
+from tests.unit.governance.consortium import certificate, key_of
+from tests.unit.governance.retired_keys import certified
 from tests.unit.ops.journaled import INTERVAL, Journaled
-from tests.unit.replica.storage.certified_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 
 class Replicas(Journaled):

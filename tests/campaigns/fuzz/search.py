@@ -8,9 +8,9 @@ from random import Random
 from typing import Any, Final
 
 from bft.common.proofs.changes import MemberChange
-from bft.execution.governance.pending_commands import CommandKind, encode_decision
-from bft.execution.governance.releases import Override, Runs
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind, encode_decision
+from bft.governance.releases import Override, Runs
+from bft.governance.versions import Versions
 from bft.protocol.contract.canonical import WITH_OFFSET
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.rules.limits import CALL_DEPTH_MAX, CALL_STEPS_MAX
@@ -26,8 +26,8 @@ from tests.campaigns.fuzz.replicas import Replicas
 from tests.campaigns.fuzz.services import RELEASES, Plan, TablePlan
 from tests.campaigns.fuzz.shapes import VERSIONS, Fixed, Integer, damaged
 from tests.helpers.releases import command_for
-from tests.unit.execution.governance.consortium import card, code
-from tests.unit.execution.governance.statements import signed_statement
+from tests.unit.governance.consortium import card, code
+from tests.unit.governance.statements import signed_statement
 
 CLIENTS: Final = ("north/ada", "north/portal", "south/bob", "east/eve")
 _WRITER: Final = "west/wim"  # has a tenant of its own

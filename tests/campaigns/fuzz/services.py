@@ -15,9 +15,9 @@ from random import Random
 from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
-from bft.common.releases.importer import loaded
-from bft.common.releases.release import Release
 from bft.protocol.rules.versions import NEWEST, RULES
+from bft.releases.importer import loaded
+from bft.releases.release import Release
 from bft.service import StateMachine
 from tests.campaigns.fuzz.samples import CLASSES, SAMPLES
 from tests.campaigns.fuzz.shapes import (

@@ -4,11 +4,11 @@ from collections import Counter
 
 import pytest
 
-from bft.common.releases.importer import loaded
 from bft.execution.event_log import EventLog
-from bft.execution.state.keyspace import KeySpace
 from bft.ops.journal import reexecution
+from bft.releases.importer import loaded
 from bft.service import Table
+from bft.state.keyspace import KeySpace
 from tests.campaigns.fuzz.followers import OtherProcess
 from tests.campaigns.fuzz.model import Violation
 from tests.campaigns.fuzz.search import Run

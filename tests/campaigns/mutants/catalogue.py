@@ -33,12 +33,12 @@ _CHECKPOINTS = "bft/consensus/checkpoints.py"
 _READ_COLLECTOR = "bft/client/protocol/read_collector.py"
 _SESSIONS = "bft/execution/sessions.py"
 _EXECUTOR = "bft/execution/executor.py"
-_ADMIN_COMMANDS = "bft/execution/governance/admin_commands.py"
+_ADMIN_COMMANDS = "bft/governance/admin_commands.py"
 _CHANGES = "bft/common/proofs/changes.py"
-_ROLL_CALL = "bft/execution/governance/roll_call.py"
-_PENDING_COMMANDS = "bft/execution/governance/pending_commands.py"
-_PROPOSAL_STORE = "bft/execution/governance/proposal_store.py"
-_REVOCATIONS = "bft/execution/governance/revocations.py"
+_ROLL_CALL = "bft/governance/roll_call.py"
+_PENDING_COMMANDS = "bft/governance/pending_commands.py"
+_PROPOSAL_STORE = "bft/governance/proposal_store.py"
+_REVOCATIONS = "bft/governance/revocations.py"
 _VIEW_CHANGE = "bft/consensus/view_change.py"
 _TRANSFER = "bft/consensus/recovery/state_transfer.py"
 _LEADERSHIP_TRANSFER = "bft/consensus/liveness/leadership_transfer.py"
@@ -52,9 +52,9 @@ _REQUEST_TIMERS = "bft/consensus/liveness/request_timers.py"
 _SUSPICION = "bft/consensus/liveness/suspicion.py"
 _REJOIN_HELP = "bft/consensus/recovery/rejoin_help.py"
 _COMPLAINTS = "bft/consensus/liveness/complaints.py"
-_RATION = "bft/consensus/ration.py"
+_RATION = "bft/protocol/ration.py"
 _TERMS = "bft/consensus/liveness/terms.py"
-_POLICY = "bft/execution/governance/policy.py"
+_POLICY = "bft/governance/policy.py"
 _IN_FORCE = "bft/execution/in_force.py"
 _RUNNING_RELEASE = "bft/execution/running_release.py"
 _OPERATIONS = "bft/execution/operations.py"
@@ -68,24 +68,24 @@ _HISTORY = "bft/kv/history.py"
 _HISTORY_WRITER = "bft/kv/history_writer.py"
 _EXPIRY = "bft/kv/expiry.py"
 _TRANSACTIONS = "bft/kv/transactions.py"
-_KEY_SPACE = "bft/execution/state/keyspace.py"
+_KEY_SPACE = "bft/state/keyspace.py"
 _GRANTS = "bft/protocol/contract/grants.py"
-_QUOTAS = "bft/execution/state/quotas.py"
+_QUOTAS = "bft/state/quotas.py"
 _PERMISSIONS = "bft/kv/permissions.py"
-_BLOCKS = "bft/execution/state/blocks.py"
-_WORKING_TREE = "bft/execution/state/working_tree.py"
-_SNAPSHOT = "bft/execution/state/snapshot.py"
-_MERKLE_PROOF = "bft/execution/state/merkle_proof.py"
-_GARBAGE = "bft/execution/state/garbage.py"
-_REMNANTS = "bft/execution/state/remnants.py"
-_SCRUB = "bft/execution/state/scrub.py"
-_STATE_SYNC = "bft/execution/state/transfer.py"
-_STORE = "bft/execution/state/store.py"
-_RECENT_RESULTS = "bft/replica/storage/recent_results.py"
+_BLOCKS = "bft/state/blocks.py"
+_WORKING_TREE = "bft/state/working_tree.py"
+_SNAPSHOT = "bft/state/snapshot.py"
+_MERKLE_PROOF = "bft/state/merkle_proof.py"
+_GARBAGE = "bft/state/garbage.py"
+_REMNANTS = "bft/state/remnants.py"
+_SCRUB = "bft/state/scrub.py"
+_STATE_SYNC = "bft/state/transfer.py"
+_STORE = "bft/state/store.py"
+_RECENT_RESULTS = "bft/storage/recent_results.py"
 _CALL_STACK = "bft/protocol/contract/call_stack.py"
 _EXAMINATION = "bft/replica/monitoring/examination.py"
-_BLOCK_FILE = "bft/replica/storage/block_file.py"
-_BLOCK_FORMAT = "bft/replica/storage/block_format.py"
+_BLOCK_FILE = "bft/storage/block_file.py"
+_BLOCK_FORMAT = "bft/storage/block_format.py"
 _SAVES = "bft/replica/rounds/saves.py"
 _ACCOUNTS = "bft/replica/rounds/accounts.py"
 _ANSWERS = "bft/replica/rounds/answers.py"
@@ -243,7 +243,7 @@ MUTANTS = (
     ),
     Mutant(
         "short new view: the signature is not verified",
-        "bft/common/codec/auth.py",
+        "bft/authenticator.py",
         "self._verify(((MessageType.NEW_VIEW, statement), *decoded.claims))",
         "self._verify(decoded.claims)",
     ),
@@ -1329,25 +1329,25 @@ MUTANTS = (
     ),
     Mutant(
         "access control: a restored cluster begins without access rights",
-        "bft/execution/state/system_records.py",
+        "bft/state/system_records.py",
         'b"policy", _KEPT',
         'b"policy", _DROPPED',
     ),
     Mutant(
         "backup: a prepared batch needs no quorum",
-        "bft/replica/storage/backup.py",
+        "bft/storage/backup.py",
         "and Quorums.of(limits.n).proves_prepared(certificate)",
         "",
     ),
     Mutant(
         "backup: a prepared certificate fits any batch",
-        "bft/replica/storage/backup.py",
+        "bft/storage/backup.py",
         "certificate.digest == batch.digest",
         "True",
     ),
     Mutant(
         "backup: a PREPARE needs no signature",
-        "bft/replica/storage/backup.py",
+        "bft/storage/backup.py",
         "(certificate.header, *certificate.prepares)",
         "(certificate.header,)",
     ),
@@ -2101,7 +2101,7 @@ MUTANTS = (
     ),
     Mutant(
         "state: an operation's writes reach the tree in any order",
-        "bft/execution/state/keyspace.py",
+        "bft/state/keyspace.py",
         "        writes.sort()\n",
         "",
     ),
@@ -2241,7 +2241,7 @@ MUTANTS = (
     Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
     Mutant("dry run: a range misses earlier writes", _EXECUTOR, " or not dry_run.is_exact", ""),
     Mutant("dry run: writes to the real tree", _KEY_SPACE, "(self._prefix, overlay,", "(self._prefix, self._tree,"),
-    Mutant("dry run: prices a path after a write", "bft/execution/state/overlay.py", "if self._written:", "if False:"),
+    Mutant("dry run: prices a path after a write", "bft/state/overlay.py", "if self._written:", "if False:"),
     Mutant(
         "work: a restart forgets the long keys", _STATE, 'long_keys=int.from_bytes(long_keys or b"")', "long_keys=0"
     ),
@@ -2291,7 +2291,7 @@ MUTANTS = (
     ),
     Mutant(
         "late votes: truncation keeps an old orderly stop",
-        "bft/replica/storage/records.py",
+        "bft/storage/records.py",
         "{RecordType.STOPPED, RecordType.ASKED",
         "{RecordType.ASKED",
     ),
@@ -2372,7 +2372,7 @@ MUTANTS = (
     ),
     Mutant(
         "state: the two rows of a gap are not compared",
-        "bft/replica/storage/gaps.py",
+        "bft/storage/gaps.py",
         'raise StateDamage("the two index rows that describe a gap do not agree")',
         "pass",
     ),
@@ -2432,33 +2432,33 @@ MUTANTS = (
     ),
     Mutant(
         "journal: a segment is sealed without the certified tree",
-        "bft/execution/journal/kept.py",
+        "bft/execution/kept_journal.py",
         " and files.unproven[first].root == end.root",
         "",
     ),
     Mutant(
         "journal: the limit removes nothing",
-        "bft/execution/journal/kept.py",
+        "bft/execution/kept_journal.py",
         "if not self._is_too_large or (before is not None and first >= before):",
         "if True:",
     ),
-    Mutant("journal: the disk's space is ignored", "bft/execution/journal/kept.py", " - use.used - HEADROOM_BYTES", ""),
+    Mutant("journal: the disk's space is ignored", "bft/execution/kept_journal.py", " - use.used - HEADROOM_BYTES", ""),
     Mutant(
         "journal: a record's hash is not compared",
-        "bft/execution/journal/records.py",
+        "bft/journal/records.py",
         "self._hash.digest() != self._entries.pop().record",
         "not self._entries.pop()",
     ),
     Mutant(
         "journal: a repeated result is stored again",
-        "bft/execution/journal/records.py",
+        "bft/journal/records.py",
         "outcome.seq != seq or outcome.leaf in seen",
         "outcome.seq != seq",
     ),
-    Mutant("journal: a salt needs no secret", "bft/execution/journal/tree.py", " + self._secret + offset", " + offset"),
+    Mutant("journal: a salt needs no secret", "bft/journal/tree.py", " + self._secret + offset", " + offset"),
     Mutant(
         "journal: an entry lacks the state's root",
-        "bft/execution/journal/tree.py",
+        "bft/journal/tree.py",
         'state if at == seq - 1 else b""',
         'b""',
     ),
@@ -2501,7 +2501,7 @@ MUTANTS = (
     Mutant("journal: an idle cluster fills up at once", "bft/consensus/execution.py", " and due_ns <= clock_ns", ""),
     Mutant(
         "journal: the state's commit does not sync the segments",
-        "bft/replica/storage/directory.py",
+        "bft/storage/directory.py",
         "snapshots.blocks.before_commit = self.journal.sync",
         "pass",
     ),
@@ -2564,7 +2564,7 @@ MUTANTS = (
     ),
     Mutant(
         "settings: a value has no bounds",
-        "bft/execution/governance/settings.py",
+        "bft/governance/settings.py",
         "if not changeable[key].admits(value)",
         "if False",
     ),
@@ -2783,7 +2783,7 @@ MUTANTS = (
     ),
     Mutant(
         "codec: a client sends requests in another client's name",
-        "bft/common/codec/auth.py",
+        "bft/authenticator.py",
         "decoded.unverified.message.client != client_key",
         "False",
     ),
@@ -2913,7 +2913,7 @@ MUTANTS = (
     ),
     Mutant(
         "memory: a batch is read back without a look at its digest",
-        "bft/replica/storage/wal_batches.py",
+        "bft/storage/wal_batches.py",
         " and found[1].digest == digest",
         "",
     ),
@@ -3105,7 +3105,7 @@ MUTANTS = (
     ),
     Mutant(
         "disk: a copy misses the last commit",
-        "bft/replica/storage/defragmentation.py",
+        "bft/storage/defragmentation.py",
         "file.is_committing() or not copy.is_complete",
         "not copy.is_complete or file.is_committing()",
     ),
@@ -3117,7 +3117,7 @@ MUTANTS = (
     ),
     Mutant(
         "release: the old code is dropped before the switch is saved",
-        "bft/replica/storage/release_note.py",
+        "bft/storage/release_note.py",
         "if checkpoint >= self.switched_at:",
         "if True:",
     ),
@@ -3129,27 +3129,27 @@ MUTANTS = (
     ),
     Mutant(
         "release: anybody can state an override",
-        "bft/execution/governance/releases.py",
+        "bft/governance/releases.py",
         " and statement.client in replicas",
         "",
     ),
     Mutant(
         "release: a proposal needs no published bytes",
-        "bft/execution/governance/admin_commands.py",
+        "bft/governance/admin_commands.py",
         "self._require_published(self._next_release(proposal.command).code)",
         "self._next_release(proposal.command)",
     ),
     Mutant(
         "release: one replica puts it in force",
-        "bft/execution/governance/admin_commands.py",
+        "bft/governance/admin_commands.py",
         "if not call.is_complete:",
         "if False:",
     ),
-    Mutant("release: hidden files count", "bft/common/releases/release.py", ' and not part.startswith(b".")', ""),
+    Mutant("release: hidden files count", "bft/releases/release.py", ' and not part.startswith(b".")', ""),
     Mutant("savepoint: events stay", "bft/execution/workspace.py", "self._events.return_to(self._emitted)", "pass"),
     Mutant(
         "savepoint: the quota stays used",
-        "bft/execution/state/keyspace.py",
+        "bft/state/keyspace.py",
         "self._quotas.return_to(savepoint.usage)",
         "pass",
     ),
@@ -3220,19 +3220,19 @@ MUTANTS = (
     ),
     Mutant(
         "confinement: a set iterates in the order of its hashes",
-        "bft/common/releases/confinement/sets.py",
+        "bft/releases/confinement/sets.py",
         "return iter(_sorted([*set.__iter__(self)]))",
         "return set.__iter__(self)",
     ),
     Mutant(
         "confinement: a call may read a hidden input",
-        "bft/common/releases/confinement/guards.py",
+        "bft/releases/confinement/guards.py",
         "    if CALL.lasting:\n        refuse(text)",
         "    if False:\n        refuse(text)",
     ),
     Mutant(
         "confinement: a call may assign to a lasting object",
-        "bft/common/releases/confinement/guards.py",
+        "bft/releases/confinement/guards.py",
         "refuse(names.read_only(CALL.lasting[key]))",
         "pass",
     ),

@@ -15,7 +15,7 @@ from typing import Final
 _FILES: Final = (
     "bft/consensus/**/*.py",
     "bft/replica/rounds/**/*.py",
-    "bft/protocol/quorum.py",
+    *[f"bft/protocol/{name}.py" for name in ("cost", "pace", "quorum", "ration")],
     *[f"bft/common/net/{name}.py" for name in ("allowance", "greeting", "in_transit", "strangers")],
 )
 _OTHER_COMPARISONS: Final[dict[type[ast.cmpop], tuple[type[ast.cmpop], ...]]] = {

@@ -27,7 +27,9 @@ from tests.campaigns.mutants.first_failure import CAUGHT_BY
 _ROOT = Path(__file__).resolve().parents[3]
 _CAUGHT_BY_FILE = Path(__file__).with_name("caught_by.json")
 _QUICK_TESTS = ("tests/consensus/paper", "tests/consensus/datadriven")
-_PROTOCOL_TESTS = ("tests/unit/replica/rounds", "tests/unit/execution", "tests/unit/consensus")
+_PROTOCOL_TESTS = [
+    f"tests/unit/{folder}" for folder in ("replica/rounds", "execution", "governance", "journal", "state", "consensus")
+]
 _NEIGHBOURS = 6  # how many of the latest verdicts suggest a test file for the next mutant
 _CONFIRMED_TOGETHER = 20
 _INTERRUPTED = threading.Event()
@@ -99,7 +101,7 @@ def weaken(mutant: Mutant, tree: Path) -> None:
 def _copy(tree: Path) -> None:
     for part in ("bft", "crypto", "tests", "docs", "deploy"):
         shutil.copytree(_ROOT / part, tree / part)  # includes the bytecode, which stays valid and saves time
-    for file in ("pyproject.toml", "README.md"):
+    for file in ("pyproject.toml", "pytest.toml", "README.md"):
         shutil.copy(_ROOT / file, tree)
 
 

@@ -6,7 +6,7 @@ from itertools import count, islice
 from msgpack import packb
 
 from bft import kv
-from bft.execution.governance.policy import Rule
+from bft.governance.policy import Rule
 from bft.kv import Opcode, Relation, Target
 from bft.protocol.rules.limits import QUOTAS_MAX, TXN_NESTED_MAX
 from tests.campaigns.prices.measure import CLIENT

@@ -7,11 +7,11 @@ from itertools import islice
 from typing import NamedTuple
 
 from bft import kv
-from bft.consensus.scheduling import cost
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.execution.operations import Operations
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
+from bft.protocol import cost
 from bft.protocol.rules.prices import OPERATION_COST, REQUEST_BYTE_COST, REQUEST_COST
 from tests.campaigns.prices.plans import LIMITS, Scene, one_request
 

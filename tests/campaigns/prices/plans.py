@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
-from bft.execution.governance.policy import Rule
+from bft.governance.policy import Rule
 from bft.protocol.parameters import Parameters
 from bft.service import StateMachine
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
-from bft.execution.governance.pending_commands import CommandKind, decode_decision
-from bft.execution.state.system_records import SystemRecord
+from bft.governance.pending_commands import CommandKind, decode_decision
 from bft.kv import KeyValue
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import SECOND
+from bft.state.system_records import SystemRecord
 from bft_crypto.cutoffs import FOR_EVER, NO_END, Holder, Validity, encode_cutoff
 from tests.golden.executions.script import KEYS, START_NS
 from tests.golden.executions.transcript import Transcript

@@ -3,8 +3,8 @@
 import json
 from collections.abc import Iterator
 
-from bft.common.releases.importer import loaded
-from bft.common.releases.release import Release
+from bft.releases.importer import loaded
+from bft.releases.release import Release
 from tests.golden.executions.transcript import Transcript
 
 _SOURCE = """\

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.kv import KeyValue
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND

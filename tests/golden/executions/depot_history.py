@@ -16,11 +16,11 @@ from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.policy import Rule
-from bft.execution.governance.releases import Override, ReleaseCommand, digest_of, encode_files
-from bft.execution.governance.roll_call import ready_statement
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Rule
+from bft.governance.releases import Override, ReleaseCommand, digest_of, encode_files
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import Versions
 from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE, WITH_OFFSET
 from bft.protocol.contract.events import EventPage, Subscription, decode_answer
 from bft.protocol.messages import Request

@@ -12,9 +12,9 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.protocol.contract.canonical import WITH_OFFSET
 from bft.service import (
     Context,

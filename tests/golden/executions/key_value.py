@@ -4,9 +4,9 @@ import random
 from collections.abc import Callable, Iterator
 
 from bft import kv
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.policy import PolicyChange, Rule
-from bft.execution.governance.roll_call import ready_statement
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import PolicyChange, Rule
+from bft.governance.roll_call import ready_statement
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range, Txn
 from bft.protocol.messages import Commit, Evidence, Request, RequestKind
 from bft.service import Context

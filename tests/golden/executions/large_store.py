@@ -6,9 +6,9 @@ Released files depend on it, so it never changes.
 from collections.abc import Iterator
 
 from bft import kv
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.roll_call import ready_statement
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import Policy
+from bft.governance.roll_call import ready_statement
 from bft.kv import Compare, Put, Range
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND

@@ -12,13 +12,13 @@ from bft.common.config.addresses import Address
 from bft.common.config.cards import Card, CardReplica
 from bft.common.config.members import Member
 from bft.common.proofs.changes import MemberChange
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
-from bft.execution.governance.policy import PolicyChange, Rule
-from bft.execution.governance.releases import ReleaseCommand, digest_of, encode_files
-from bft.execution.governance.roll_call import ready_statement
-from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.policy import PolicyChange, Rule
+from bft.governance.releases import ReleaseCommand, digest_of, encode_files
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import UpgradeCommand, Versions
 from bft.kv import Compare, Get, Opcode, Put, Txn
 from bft.protocol.contract.events import Subscription
 from bft.protocol.messages import Request, RequestKind
@@ -30,8 +30,8 @@ from bft_crypto.certificates import read_authority
 from bft_crypto.signatures import Domain, MemberStatement
 from tests.golden.executions.script import KEYS, NAMES, START_NS, Script
 from tests.golden.executions.typed import Auctions, encoded
-from tests.unit.execution.governance import consortium
-from tests.unit.execution.governance.consortium import card, key_of, offer
+from tests.unit.governance import consortium
+from tests.unit.governance.consortium import card, key_of, offer
 
 Cases = Iterator[tuple[str, bytes]]  # a subject, and an encoded result
 MIB = 1 << 20

@@ -3,11 +3,11 @@
 from bft.common.codec.signer import KeySigner
 from bft.errors import ApplicationError
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
-from bft.execution.governance.policy import Policy, Rule
-from bft.execution.governance.ports import CertifiedClient, RevokedCertificates
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.policy import Policy, Rule
+from bft.governance.ports import CertifiedClient, RevokedCertificates
+from bft.governance.versions import Versions
 from bft.protocol.messages import Batch, ClientKey, Digest, Evidence, Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service import StateMachine

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Annotated, Any
 
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.protocol.contract.canonical import DESCRIBE, dumps_in_order
 from bft.protocol.messages import RequestKind
 from bft.service import (

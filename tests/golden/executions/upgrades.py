@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.protocol.contract.results import Ok, decode_result
 from bft.service import Context, StateMachine
 from tests.golden.executions.transcript import Transcript

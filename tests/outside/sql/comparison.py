@@ -10,8 +10,6 @@ from typing import Any
 from uuid import UUID
 
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.snapshot import Snapshot
 from bft.ops.copy.scrub import Scrub
 from bft.ops.copy.tables import id_of, typed_tables
 from bft.ops.copy.writer import CopyWriter, Head
@@ -21,6 +19,8 @@ from bft.protocol.values.scalars import value_in
 from bft.protocol.values.schema import alternatives, with_defaults, without_later_fields
 from bft.service import Context, Service, Table, operation
 from bft.service.typed import tables_of
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
 from bft.testing import ServiceHarness
 from tests.outside.sql.databases import Reports, exact_json
 

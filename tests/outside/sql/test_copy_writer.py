@@ -11,12 +11,12 @@ import msgspec
 import pytest
 
 from bft.errors import ConfigurationError
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.working_tree import WorkingTree
 from bft.ops.copy.tables import Migrating, SetAside, typed_tables
 from bft.ops.copy.writer import CopyWriter
 from bft.protocol.values.declarations import declarations_of
 from bft.service import Context, Record, Service, Table, operation, places, since
+from bft.state.blocks import Blocks
+from bft.state.working_tree import WorkingTree
 from tests.outside.sql.comparison import Copied, one_table
 from tests.outside.sql.databases import Postgres, Reports
 from tests.unit.service.lending import second

@@ -9,17 +9,17 @@ import pytest
 
 from bft.common.config.cluster import KEY_VALUE
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.execution.governance.versions import FIRST
 from bft.execution.position import Position
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.remnants import Remnants
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
-from bft.execution.state.working_tree import WorkingTree
+from bft.governance.versions import FIRST
 from bft.ops.copy import copier
 from bft.ops.copy.tables import bytes_table
 from bft.ops.progress import ignore
-from bft.replica.storage.data_copy import copy_tree
+from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
+from bft.state.working_tree import WorkingTree
+from bft.storage.data_copy import copy_tree
 from tests.outside.sql.databases import Reports
 
 pytestmark = pytest.mark.usefixtures("lies")

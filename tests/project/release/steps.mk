@@ -17,7 +17,7 @@ ifneq ($(filter-out $(ALL),$(CHOSEN)),)
 endif
 
 HERE := tests/project/release
-PRODUCT := bft crypto bench deploy docs/examples pyproject.toml Makefile tests/campaigns.mk $(HERE)/steps.mk
+PRODUCT := bft crypto bench deploy docs/examples pyproject.toml pytest.toml mypy.ini Makefile tests/campaigns.mk $(HERE)/steps.mk
 STAMPS := build/release-check/$(shell git ls-tree HEAD -- $(PRODUCT) | git hash-object --stdin | cut -c 1-12)
 PY := .venv/bin/python
 

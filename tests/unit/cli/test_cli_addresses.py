@@ -12,8 +12,8 @@ from bft.common.config.replica import load_replica
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
 from bft.errors import ExitCode, InvalidArgument
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.governance.roll_call import RollCall
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.roll_call import RollCall
 from bft.ops.founding.provisioning import addresses_from
 from bft.ops.moved_replicas import address_notes, check_destination, keep_listen_addresses, proposed_peer, with_moves
 from bft.replica.identity import OwnIdentity

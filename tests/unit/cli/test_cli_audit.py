@@ -15,9 +15,9 @@ from bft.common.config.replica import load_replica
 from bft.consensus.effects import Committed
 from bft.errors import ExitCode
 from bft.protocol.messages import Authenticated, Commit
-from bft.replica.storage.records import encode_record
-from bft.replica.storage.wal import FileWal
-from bft.replica.storage.wal_format import Identity
+from bft.storage.records import encode_record
+from bft.storage.wal import FileWal
+from bft.storage.wal_format import Identity
 from bft_crypto.keys import PrivateKey
 
 

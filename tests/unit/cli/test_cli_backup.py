@@ -11,13 +11,13 @@ from bft.common.codec.signer import KeySigner
 from bft.common.config import load_cluster
 from bft.common.proofs.envelope import Provenance
 from bft.errors import ExitCode
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
 from bft.ops.founding.certificates import CertificateRegistry
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
-from bft.replica.storage import backup
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
+from bft.storage import backup
 from bft_crypto.key_files import Protection, protect_key, protection_of
 from bft_crypto.keys import PrivateKey
 from tests.helpers.restored import NEWEST_POSITION, snapshot_of

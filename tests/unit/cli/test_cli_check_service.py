@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from bft.common.releases.kept import keep
-from bft.common.releases.release import Release
 from bft.errors import ExitCode
-from bft.replica.storage.release_note import ReleaseNote
+from bft.releases.kept import keep
+from bft.releases.release import Release
+from bft.storage.release_note import ReleaseNote
 from tests.e2e.shop import SERVICE, ShopCode, make_shop
 from tests.helpers.releases import code_digest
 

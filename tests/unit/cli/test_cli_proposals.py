@@ -10,8 +10,8 @@ from bft.common.config import ClusterConfig
 from bft.common.config.cards import Card
 from bft.common.proofs.changes import MemberChange
 from bft.errors import BftError, ExitCode, InvalidArgument
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.governance.policy import Policy
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import Policy
 from bft.ops.descriptions.commands import identifier, state, summary
 from bft.ops.founding.new_cluster import Terms, configuration
 from bft.ops.governance.approvals import Administrator

@@ -13,11 +13,11 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.receipt import Receipt, make_receipt
 from bft.common.proofs.state_proof import StateProof
 from bft.errors import ExitCode
-from bft.execution.state.tree_keys import application_key, system_key
 from bft.kv.records import next_entry, value_key
 from bft.kv.types import first_position
 from bft.protocol.contract.results import encode_error, encode_ok
 from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
+from bft.state.tree_keys import application_key, system_key
 from bft_crypto import merkle
 from bft_crypto.keys import PrivateKey
 from tests.helpers.restored import snapshot_of

@@ -16,14 +16,14 @@ from bft.common.codec.signer import KeySigner
 from bft.common.config.replica import Durability, load_replica
 from bft.consensus import effects as fx
 from bft.errors import ExitCode
-from bft.execution.state.blocks import Blocks
 from bft.protocol import messages as m
-from bft.replica.storage import snapshot, wal_format
-from bft.replica.storage import wal_segments as segments
-from bft.replica.storage.directory import LOCK, DataDirectory
-from bft.replica.storage.records import encode_record
-from bft.replica.storage.wal import FileWal
-from bft.replica.storage.wal_format import PAGE, Identity
+from bft.state.blocks import Blocks
+from bft.storage import snapshot, wal_format
+from bft.storage import wal_segments as segments
+from bft.storage.directory import LOCK, DataDirectory
+from bft.storage.records import encode_record
+from bft.storage.wal import FileWal
+from bft.storage.wal_format import PAGE, Identity
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 from tests.helpers.restored import snapshot_of

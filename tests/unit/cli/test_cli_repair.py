@@ -10,10 +10,10 @@ import pytest
 from bft.common.codec import Limits
 from bft.common.config.replica import Durability, load_replica
 from bft.errors import DataDirectoryError, ExitCode
-from bft.replica.storage.directory import DataDirectory, DirectoryLock
-from bft.replica.storage.records import RecordType, WalEntry
-from bft.replica.storage.wal import FileWal
-from bft.replica.storage.wal_format import Identity
+from bft.storage.directory import DataDirectory, DirectoryLock
+from bft.storage.records import RecordType, WalEntry
+from bft.storage.wal import FileWal
+from bft.storage.wal_format import Identity
 
 
 @pytest.fixture

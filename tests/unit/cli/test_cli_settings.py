@@ -8,7 +8,7 @@ import pytest
 from bft.common.config import load_cluster
 from bft.common.config.replica import load_replica
 from bft.errors import ConfigurationError, ExitCode
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.protocol.parameters import SECOND
 from bft.protocol.rules.versions import NEWEST
 from tests.unit.cli.members import found, refused

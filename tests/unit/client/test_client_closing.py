@@ -6,8 +6,8 @@ from bft.client._errors import closed_error
 from bft.client.protocol.dispatcher import CLOSING_S
 from bft.consensus.ports import Disposition
 from bft.errors import SessionLost
-from bft.execution.governance.ports import CertifiedClient
 from bft.execution.sessions import Session
+from bft.governance.ports import CertifiedClient
 from bft.protocol.messages import ReplyStatus
 from bft_crypto.cutoffs import UNKNOWN
 from tests.unit.client.world import KEY, NAME, SESSION, ScriptedClient

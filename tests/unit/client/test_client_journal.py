@@ -16,7 +16,7 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import verify_checkpoint
 from bft.common.proofs.journal_roots import ProvenRoot
 from bft.errors import NoQuorum, VerificationFailed
-from bft.execution.journal.sizes import CHUNK_BYTES
+from bft.journal.sizes import CHUNK_BYTES
 from tests.helpers.archives import Down, History, Replica, Replicas, make_world, with_west_replaced
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")

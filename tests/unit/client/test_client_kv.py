@@ -6,10 +6,10 @@ from bft import kv
 from bft.client import Compacted
 from bft.common.proofs.state_proof import StateProof
 from bft.errors import ApplicationError
-from bft.execution.state.system_records import SystemRecord
 from bft.kv import table
 from bft.protocol.contract.wording import SENTENCES
 from bft.protocol.rules.refusals import RefusalKind
+from bft.state.system_records import SystemRecord
 from tests.unit.client.proving_replicas import Replicas
 from tests.unit.client.scripted_sdk import Sdk
 from tests.unit.common.proofs.state_proofs import CLUSTER, TIME_NS, certificate

@@ -29,7 +29,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import MS
 from bft.protocol.rejections import Rejection
-from bft.replica.storage.records import encode_record
+from bft.storage.records import encode_record
 from tests.consensus.paper.stage import sent
 from tests.unit.consensus.restarted import NONCE, Restarted
 

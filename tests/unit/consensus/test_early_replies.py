@@ -11,7 +11,7 @@ from bft.service import StateMachine
 from tests.consensus.paper.stage import Stage
 from tests.unit.consensus.pair import Pair
 from tests.unit.consensus.requests import operation, outcomes, register
-from tests.unit.execution.governance.reconfigurations import over
+from tests.unit.governance.reconfigurations import over
 
 PUT = encode_put(b"key", b"value")
 

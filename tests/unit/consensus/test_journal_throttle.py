@@ -15,7 +15,7 @@ from bft.consensus.scheduling.journal_guard import (
     OF_RENEWALS,
     JournalGuard,
 )
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rejections import Rejection

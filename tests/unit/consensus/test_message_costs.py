@@ -4,8 +4,8 @@ from copy import copy
 
 import pytest
 
+from bft.authenticator import Authenticator
 from bft.common.codec import Limits
-from bft.common.codec.auth import Authenticator
 from bft.common.codec.frames import encode_body
 from bft.common.codec.signer import KeySigner
 from bft.consensus.effects import USEFUL
@@ -52,7 +52,7 @@ def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) ->
         count += 1
         return genuine(key, data, signature)
 
-    monkeypatch.setattr("bft.common.codec.auth.verify", counting)
+    monkeypatch.setattr("bft.authenticator.verify", counting)
     kind, body = encode_body(message)
     keys = [key.public.raw for key in REPLICAS]
     Authenticator(DOMAIN, keys, Limits.of(PARAMETERS)).open_peer(3, kind, body)

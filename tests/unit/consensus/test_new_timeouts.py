@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from bft.consensus.events import ClientRequest
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
 from tests.consensus.paper.stage import TENANT, Stage, left, rejections, sent

@@ -1,7 +1,7 @@
 """What a replica proposes and times when there is more work than it can execute."""
 
-from bft.consensus.scheduling.cost import declared
 from bft.consensus.scheduling.request_pool import ENTRY_BYTES, EXPEDITED_MAX
+from bft.protocol.cost import declared
 from bft.protocol.messages import NO_OP, URGENT_NO_OP, Proposal, Request
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rules.prices import SMALL

@@ -13,7 +13,7 @@ import pytest
 from bft.consensus.effects import Broadcast, Executed, Proposed, Send
 from bft.consensus.events import ClientGone, ClientRequest, Instant, Received, Throttled, Tick
 from bft.consensus.ports import Disposition, Upgrade
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.protocol.rejections import Rejection

@@ -11,7 +11,6 @@ import pytest
 
 from bft.common.config import load_cluster
 from bft.common.config.addresses import ALL_IPV4_ADDRESSES, Address
-from bft.common.releases.kept import keep
 from bft.errors import ConfigurationError, EnvironmentFailure, Outdated
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.new_cluster import Terms, create_cluster
@@ -22,6 +21,7 @@ from bft.ops.releases import installed_release
 from bft.ops.status.observation import Observation
 from bft.ops.status.releases import Approved
 from bft.protocol.rules.versions import NEWEST
+from bft.releases.kept import keep
 from bft_deploy.hosts import plan, probe, software, survey
 from bft_deploy.hosts.plan import Placed, Replica, Step
 from bft_deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from bft.execution.governance.ports import CertifiedClient
 from bft.execution.sessions import Session, Sessions
+from bft.governance.ports import CertifiedClient
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from tests.consensus.paper.stage import CLIENT

@@ -5,10 +5,10 @@ from contextlib import suppress
 import pytest
 
 from bft.consensus.ports import BatchOutcomes
-from bft.consensus.scheduling.cost import declared
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.results import Ok, decode_result
+from bft.protocol.cost import declared
 from bft.protocol.messages import Authenticated, Batch, Request
 from bft.protocol.parameters import Parameters
 from bft.protocol.rules.prices import SMALL

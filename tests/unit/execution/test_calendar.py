@@ -5,8 +5,6 @@ from datetime import datetime
 from bft.execution.executor import BatchExecutor
 from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.snapshot import Snapshot
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.contract.units import moment_at
 from bft.protocol.messages import Batch
@@ -14,6 +12,8 @@ from bft.protocol.parameters import SECOND, Parameters
 from bft.service import Context, ReadContext, Service, Table, query, timer
 from bft.service import operation as marked
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
 from tests.unit.consensus.requests import operation, register
 
 BEGIN_NS = 10**18

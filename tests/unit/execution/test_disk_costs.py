@@ -6,13 +6,13 @@ from bft import kv
 from bft.consensus.scheduling.disk_guard import DiskCost
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.overlay import Overlay
-from bft.execution.state.working_tree import WorkingTree
 from bft.protocol.messages import Batch, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.service import Context, StateMachine
 from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_certificate
+from bft.state.blocks import Blocks
+from bft.state.overlay import Overlay
+from bft.state.working_tree import WorkingTree
 from tests.consensus.paper.stage import CLIENT
 from tests.unit.consensus.requests import operation
 

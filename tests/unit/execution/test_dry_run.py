@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from bft import kv
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.policy import Policy
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.policy import Policy
 from bft.protocol.messages import Batch
 from bft.protocol.parameters import SECOND, Parameters
 from bft.sim.signatures.symbolic import SymbolicMemberKeys

@@ -7,12 +7,12 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state import path_work, working_tree
-from bft.execution.state.blocks import Blocks
-from bft.execution.state.system_records import SystemRecord
 from bft.protocol.contract.results import Ok
 from bft.protocol.rules.prices import SMALL
 from bft.protocol.rules.versions import NEWEST, RULES
+from bft.state import path_work, working_tree
+from bft.state.blocks import Blocks
+from bft.state.system_records import SystemRecord
 from tests.helpers.checkpoints import blocks_at, content_at
 from tests.unit.kv.kv_client import Client
 

@@ -15,12 +15,6 @@ import pytest
 
 from bft.errors import StorageFailure
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.blocks import StateDamage
-from bft.execution.state.merkle_proof import verify_proof
-from bft.execution.state.nodes import is_record, names_in
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.transfer import TOP
-from bft.execution.state.tree_keys import application_key
 from bft.kv import KeyValue, encode_put
 from bft.protocol.contract.results import NotOk, Ok, decode_result, encode_error, encode_ok
 from bft.protocol.contract.store_hooks import StoreHooks
@@ -28,6 +22,12 @@ from bft.protocol.contract.wording import SENTENCES
 from bft.protocol.rules.limits import RESULT_BYTES_MAX, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX
 from bft.protocol.rules.refusals import RefusalKind
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
+from bft.state.blocks import StateDamage
+from bft.state.merkle_proof import verify_proof
+from bft.state.nodes import is_record, names_in
+from bft.state.system_records import SystemRecord
+from bft.state.transfer import TOP
+from bft.state.tree_keys import application_key
 from tests.helpers.checkpoints import blocks_at, content_at
 from tests.helpers.restored import snapshot_of
 

@@ -7,10 +7,10 @@ import pytest
 from bft.common.codec import Limits, MessageType
 from bft.consensus.effects import SendReply
 from bft.consensus.events import ClientRequest
-from bft.execution.state.system_records import SystemRecord
 from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
 from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
 from bft.protocol.rules.prices import SMALL
+from bft.state.system_records import SystemRecord
 from tests.consensus.paper.stage import TENANT, Stage, sent
 from tests.unit.consensus.requests import operation, outcomes, register
 

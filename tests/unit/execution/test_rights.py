@@ -3,10 +3,10 @@
 import pytest
 
 from bft.execution import rights
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.kv.encoding import encode_status
 from bft.service import Context, ReadContext, Service, operation, query
-from tests.unit.execution.governance.consortium import GovernedCluster, code
+from tests.unit.governance.consortium import GovernedCluster, code
 from tests.unit.ops.journaled import typed
 
 ON = ("access-control",)

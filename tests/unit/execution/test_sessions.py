@@ -10,10 +10,10 @@ from bft.consensus.events import ClientRequest
 from bft.consensus.ports import Disposition
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Sessions
-from bft.execution.state.system_records import SystemRecord
 from bft.kv import KeyValue
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
+from bft.state.system_records import SystemRecord
 from tests.consensus.paper.stage import CLIENT, TENANT, Stage
 from tests.unit.consensus import requests
 from tests.unit.execution.session_tables import CERTIFIED, execute, opened, register, request, table

@@ -3,8 +3,8 @@
 import pytest
 
 from bft import kv
-from bft.execution.governance.policy import Policy
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.policy import Policy
 from bft.protocol.contract.results import NotOk
 from bft.protocol.rules.limits import STORE_BYTES_MAX, STORE_LIMIT_MAX
 from tests.helpers.checkpoints import blocks_at, restored_blocks

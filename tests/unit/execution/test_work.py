@@ -10,8 +10,6 @@ from msgpack import packb
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
 from bft.kv import KeyValue
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.protocol.contract.store_hooks import StoreHooks
@@ -20,6 +18,8 @@ from bft.protocol.parameters import Parameters
 from bft.protocol.rules.refusals import RefusalKind
 from bft.protocol.rules.versions import NEWEST, RULES
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from tests.golden.executions.script import Script
 from tests.helpers.checkpoints import content_at
 

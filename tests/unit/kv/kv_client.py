@@ -4,11 +4,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from bft import kv
-from bft.execution.governance.policy import Policy, Rule
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.tree_keys import application_key
+from bft.governance.policy import Policy, Rule
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.service import CLOCK_ERROR_NS
+from bft.state.tree_keys import application_key
 from tests.helpers.checkpoints import content_at
 
 SECOND = 10**9

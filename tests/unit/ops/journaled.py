@@ -16,24 +16,24 @@ from bft.common.proofs.epochs import Epochs, make_epoch_proof
 from bft.common.proofs.journal import verify_checkpoint
 from bft.common.proofs.journal_roots import ProvenRoot
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.journal.notes import JournalCheckpoint, origin_of
-from bft.execution.journal.segments import Head
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind
+from bft.journal.notes import JournalCheckpoint, origin_of
+from bft.journal.segments import Head
 from bft.kv import KeyValue
 from bft.ops.journal.archive.files import PRIVATE
 from bft.ops.journal.archive.writer import ArchiveWriter
 from bft.protocol import messages as m
 from bft.protocol.contract.canonical import dumps_in_order
 from bft.protocol.contract.loader import service_class
-from bft.replica.storage import backup
 from bft.service import StateMachine
+from bft.storage import backup
 from bft_crypto.merkle import Edge
 from tests.e2e import harness
 from tests.helpers.releases import code_digest
-from tests.unit.execution.governance.consortium import key_of
+from tests.unit.governance.consortium import key_of
 from tests.unit.ops.recordings import Recording
-from tests.unit.replica.storage.certified_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 PAYMENTS = harness.ROOT / "docs" / "examples" / "payments"
 Patch = Callable[..., str]

@@ -1,11 +1,11 @@
 """Execute batches as replicas do, and keep what a backup needs."""
 
 from bft.protocol import messages as m
-from bft.replica.storage.backup import LaterBatch
+from bft.storage.backup import LaterBatch
 from tests.helpers.checkpoints import blocks_at
-from tests.unit.execution.governance.consortium import GovernedCluster
-from tests.unit.execution.governance.retired_keys import certified
-from tests.unit.replica.storage.certified_batches import signer
+from tests.unit.governance.consortium import GovernedCluster
+from tests.unit.governance.retired_keys import certified
+from tests.unit.storage.certified_batches import signer
 
 
 class Recording(GovernedCluster):

@@ -11,8 +11,8 @@ from bft.errors import EnvironmentFailure, VerificationFailed
 from bft.ops.journal.archive.files import Published, encode_ranges
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.verification import verify_archive
-from bft.replica.storage import files
-from bft.replica.storage.directory import DirectoryLock
+from bft.storage import files
+from bft.storage.directory import DirectoryLock
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 from tests.helpers.archives import History, files_in, make_world, sync, with_west_replaced

@@ -15,7 +15,7 @@ from bft.ops.journal.sync import sync_archive
 from bft.ops.journal.verification import verify_archive
 from bft.ops.restore.backup import open_backups
 from bft.ops.restore.earlier_clusters import replay_journal
-from bft.replica.storage import files
+from bft.storage import files
 from tests.helpers.archives import History, Replica, files_in, make_world, sync, with_west_replaced
 from tests.unit.ops.journaled import putting
 

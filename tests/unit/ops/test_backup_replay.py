@@ -13,15 +13,15 @@ from bft.common.codec import encode_body
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs, make_epoch_proof
 from bft.errors import ServiceError, VerificationFailed
-from bft.execution.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.ops.restore.backup import open_backups
 from bft.protocol import messages as m
-from bft.replica.storage import backup
-from bft.replica.storage.backup import LaterBatch
-from tests.unit.execution.governance.consortium import RESTORE
-from tests.unit.execution.governance.retired_keys import STATE, certified, replaced
+from bft.storage import backup
+from bft.storage.backup import LaterBatch
+from tests.unit.governance.consortium import RESTORE
+from tests.unit.governance.retired_keys import STATE, certified, replaced
 from tests.unit.ops.recordings import Recording
-from tests.unit.replica.storage.certified_batches import CONFIG, EPOCHS, committed, prepared
+from tests.unit.storage.certified_batches import CONFIG, EPOCHS, committed, prepared
 
 Write = Callable[..., Path]
 

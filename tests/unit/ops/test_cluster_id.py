@@ -7,7 +7,7 @@ import pytest
 from bft.common.config import short_id
 from bft.errors import ConfigurationError
 from bft.ops.founding.new_cluster import Terms, configuration
-from tests.unit.execution.governance.consortium import card, offer
+from tests.unit.governance.consortium import card, offer
 
 
 def id_of(name: str, host: str = "r0") -> str:

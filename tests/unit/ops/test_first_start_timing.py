@@ -12,7 +12,7 @@ from bft.ops.founding.new_cluster import Terms, create_cluster, found, joining_c
 from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft.ops.governance import first_start
 from bft.ops.governance.first_start import FirstStarts, Position, Timing, judge_timing
-from bft.replica.storage.first_start import Marker
+from bft.storage.first_start import Marker
 
 NEW, RAN, SILENT = Position(stable=0), Position(stable=512), Position("connection refused")
 DENIES = Position("certificate not accepted", denies_access=True)

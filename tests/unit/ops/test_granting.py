@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from bft.errors import ApplicationError, ConfigurationError, InvalidArgument
-from bft.execution.governance.policy import Policy, PolicyChange
+from bft.governance.policy import Policy, PolicyChange
 from bft.kv import prefix_end
 from bft.ops.doctor.access_control import open_access
 from bft.ops.founding.first_policy import default_policy

@@ -16,8 +16,8 @@ from tlog_scales.signing import Vkey, VkeySet
 from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal_roots import TwoHistories
 from bft.errors import ConfigurationError, EnvironmentFailure, NoQuorum, VerificationFailed
-from bft.execution.journal.segments import Head
-from bft.execution.journal.tiles import BUNDLES, Tile
+from bft.journal.segments import Head
+from bft.journal.tiles import BUNDLES, Tile
 from bft.ops.journal import sync as journal_sync
 from bft.ops.journal.archive.opening import ArchiveGap
 from bft.ops.journal.archive.reader import Archive
@@ -25,7 +25,7 @@ from bft.ops.journal.archive.writer import published_keys
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.sync import sync_archive
 from bft.ops.journal.verification import verify_archive
-from bft.replica.storage import files
+from bft.storage import files
 from bft_crypto import merkle
 from tests.helpers.archives import (
     BEGAN_NS,

@@ -9,7 +9,7 @@ from msgspec import to_builtins
 
 from bft.common.proofs.epochs import Epochs
 from bft.errors import BftError
-from bft.execution.journal.sizes import UNLIMITED_BYTES
+from bft.journal.sizes import UNLIMITED_BYTES
 from bft.ops.governance import reconfiguration
 from bft.ops.journal.reach import endangered, fetching, journal_notes, missing_archive
 from bft.ops.status.observation import Observation

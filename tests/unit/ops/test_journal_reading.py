@@ -24,9 +24,9 @@ from bft.protocol.messagepack import pack_strict
 from bft.protocol.messages import Request, RequestKind
 from bft.service import Context, ReadStore, StateMachine
 from tests.e2e.harness import ENVIRONMENT
-from tests.unit.execution.governance.consortium import revocations
+from tests.unit.governance.consortium import revocations
 from tests.unit.ops.journaled import Journaled, Patch, bft, of_service, paying, putting, shown, typed
-from tests.unit.replica.storage.certified_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 CALL = RequestKind.APPLICATION
 

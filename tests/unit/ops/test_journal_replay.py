@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from bft import kv
 from bft.common.proofs.changes import MemberChange
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import UpgradeCommand, Versions
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.records import JournalEvent, decode_record
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import UpgradeCommand, Versions
+from bft.journal.entries import JournalEntry
+from bft.journal.records import JournalEvent, decode_record
 from bft.ops.journal.replay import MissingBatches
 from bft.ops.restore.backup import open_backups
 from bft.protocol import messages as m
@@ -23,10 +23,10 @@ from bft_crypto.digests import sha256
 from bft_crypto.merkle import Edge
 from tests.helpers.checkpoints import blocks_at
 from tests.helpers.releases import code_digest
-from tests.unit.execution.governance.consortium import RESTORE
-from tests.unit.execution.governance.retired_keys import certified
+from tests.unit.governance.consortium import RESTORE
+from tests.unit.governance.retired_keys import certified
 from tests.unit.ops.journaled import Journaled, Patch, bft, paying, putting, typed
-from tests.unit.replica.storage.certified_batches import CONFIG, signer
+from tests.unit.storage.certified_batches import CONFIG, signer
 
 CONVICTED = 9
 

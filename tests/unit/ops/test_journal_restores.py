@@ -13,12 +13,10 @@ from bft.common.config import ClusterConfig, load_cluster, short_id
 from bft.common.config.cards import Card
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
-from bft.common.releases.kept import keep
-from bft.common.releases.release import Release
 from bft.errors import ConfigurationError
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.releases import Override
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind
+from bft.governance.releases import Override
 from bft.kv import KeyValue
 from bft.ops.directory import LIBRARIES, RESTORED_FROM
 from bft.ops.founding.new_cluster import Terms
@@ -28,10 +26,12 @@ from bft.ops.machines.placement import Placement
 from bft.ops.restore.backup import open_backups
 from bft.ops.restore.restoring import Sources, restore_alone, restore_together
 from bft.protocol.messages import RequestKind
-from bft.replica.storage.backup import write_genesis
+from bft.releases.kept import keep
+from bft.releases.release import Release
 from bft.service import Context
+from bft.storage.backup import write_genesis
 from bft_crypto.digests import fingerprint, sha256
-from tests.unit.execution.governance.consortium import (
+from tests.unit.governance.consortium import (
     FOUR,
     RESTORE,
     GovernedCluster,
@@ -42,9 +42,9 @@ from tests.unit.execution.governance.consortium import (
     revocations,
     serial_of,
 )
-from tests.unit.execution.governance.statements import say
+from tests.unit.governance.statements import say
 from tests.unit.ops.journaled import Journaled, bft
-from tests.unit.replica.storage.certified_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 CONVICTED = 9
 

@@ -15,7 +15,7 @@ from bft.ops.journal.verification import verify_archive
 from bft.ops.journal.witnesses import Witness
 from bft_crypto import merkle
 from tests.helpers.archives import History, make_world, sync
-from tests.unit.execution.governance.consortium import key_of
+from tests.unit.governance.consortium import key_of
 from tests.unit.ops.journaled import bft, putting
 
 KEY = NoteKey("witness.example", key_of("witness").public.raw, is_witness=True)

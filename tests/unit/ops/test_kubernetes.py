@@ -34,7 +34,7 @@ from bft.ops.running.lifecycle import bring_up, read_logs, shut_down
 from bft.protocol.rules.limits import HISTORY_BYTES, STORE_BYTES_MAX
 from bft.replica.first_start import prepare_volume
 from bft.replica.monitoring.status import image_status
-from bft.replica.storage.first_start import Marker, Volume
+from bft.storage.first_start import Marker, Volume
 from tests.e2e.harness import ProcessCluster
 from tests.unit.ops.reports import down
 

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.errors import ApplicationError, ConfigurationError
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.ops.founding.first_policy import first_policy
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan

@@ -11,7 +11,7 @@ from types import ModuleType
 import pytest
 
 from bft.errors import ConfigurationError, ExitCode
-from bft.execution.governance.releases import Override
+from bft.governance.releases import Override
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.release_choice import Code, NamedCode
 from bft.ops.journal.replay import Replayed

@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.common.proofs.changes import MemberChange
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.governance.policy import Policy, PolicyChange, Rule
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import Policy, PolicyChange, Rule
 from bft.ops.descriptions.commands import summary
 from bft.ops.descriptions.policy_effects import policy_effects
 from bft.ops.founding.first_policy import default_policy
 from bft.ops.governance.membership import _policy_after
-from tests.unit.execution.governance.consortium import FOUR, card, founded
+from tests.unit.governance.consortium import FOUR, card, founded
 
 MEMBERS = sorted(FOUR)
 DEFAULT = default_policy(MEMBERS, ["*"])

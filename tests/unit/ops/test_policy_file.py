@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from bft.errors import ConfigurationError
-from bft.execution.governance.policy import Policy, PolicyChange
+from bft.governance.policy import Policy, PolicyChange
 from bft.ops.governance.policy_file import change_from_file
 
 IN_FORCE = Policy([("access-control",)], 2)

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from bft.common.releases.importer import loaded
-from bft.common.releases.inspection import inspect_release
-from bft.common.releases.release import Release
 from bft.errors import ExitCode, ServiceError
 from bft.ops.releases import check_before_proposing
+from bft.releases.importer import loaded
+from bft.releases.inspection import inspect_release
+from bft.releases.release import Release
 from bft.testing import ServiceHarness, check_declarations
 from tests.unit.ops.journaled import bft
 

@@ -6,16 +6,16 @@ from pathlib import Path
 import pytest
 
 from bft import kv
-from bft.common.releases.kept import keep, kept_at
-from bft.common.releases.release import Release
 from bft.errors import ExitCode
-from bft.execution.governance.releases import Override
-from bft.execution.governance.versions import Versions
-from bft.execution.state.tree_keys import application_key
+from bft.governance.releases import Override
+from bft.governance.versions import Versions
 from bft.ops.journal.release_choice import Code, CodeInDoubt, NamedCode
 from bft.ops.restore.backup import open_backups
 from bft.protocol.rules.versions import NEWEST, RULES
-from tests.unit.execution.governance.consortium import RESTORE
+from bft.releases.kept import keep, kept_at
+from bft.releases.release import Release
+from bft.state.tree_keys import application_key
+from tests.unit.governance.consortium import RESTORE
 from tests.unit.ops.journaled import Journaled, bft, of_service, putting
 from tests.unit.ops.till import Till, _instance, till
 

@@ -3,8 +3,8 @@
 import pytest
 
 from bft.common.config.cluster import KEY_VALUE
-from bft.execution.governance.releases import ReleaseCommand
-from bft.execution.governance.versions import Versions
+from bft.governance.releases import ReleaseCommand
+from bft.governance.versions import Versions
 from bft.ops.releases import premature
 from tests.unit.ops.reports import down, up
 

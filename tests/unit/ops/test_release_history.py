@@ -7,11 +7,11 @@ from typing import Any
 from msgspec import structs
 
 from bft.common.config import ClusterConfig
-from bft.execution.governance.releases import Override, Runs
-from bft.execution.governance.roll_call import ready_statement
-from bft.execution.governance.versions import Versions
+from bft.governance.releases import Override, Runs
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import Versions
 from bft.ops.journal.releases import ReleaseHistory, StatedOverride, history_of
-from tests.unit.replica.storage.certified_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 CODE = "c" * 40
 FIRST = 100

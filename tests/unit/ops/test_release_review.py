@@ -6,13 +6,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from bft.common.releases.importer import loaded
-from bft.common.releases.release import Release
 from bft.errors import ConfigurationError, ExitCode
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.releases import ReleaseCommand
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import Policy
+from bft.governance.releases import ReleaseCommand
+from bft.governance.versions import Versions
 from bft.ops.descriptions.commands import effects_of, identifier
 from bft.ops.founding.new_cluster import Terms, found
 from bft.ops.governance import approvals
@@ -22,10 +20,12 @@ from bft.ops.status.releases import Approved, has_other_terms
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
 from bft.protocol.values.declarations import declarations_of
+from bft.releases.importer import loaded
+from bft.releases.release import Release
 from tests.helpers.releases import command_for
 from tests.unit.ops.journaled import bft
 from tests.unit.ops.reports import up
-from tests.unit.replica.storage.certified_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 SERVICE = "vault:Vault"
 CLUSTER = replace(CONFIG, service=SERVICE)

@@ -9,13 +9,13 @@ from random import Random
 
 import pytest
 
-from bft.common.releases.release import Release
-from bft.execution.governance.releases import Override
+from bft.governance.releases import Override
 from bft.ops.journal.release_choice import Code, CodeInDoubt, NamedCode, ReleaseChoice
 from bft.ops.journal.releases import ReleaseHistory, StatedReleases
 from bft.protocol.messages import Authenticated, Batch, Request
-from tests.unit.execution.governance.consortium import RESTORE, key_of
-from tests.unit.execution.governance.statements import signed_statement
+from bft.releases.release import Release
+from tests.unit.governance.consortium import RESTORE, key_of
+from tests.unit.governance.statements import signed_statement
 from tests.unit.ops.journaled import INTERVAL, bft
 from tests.unit.ops.till import Till, till
 

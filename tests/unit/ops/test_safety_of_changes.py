@@ -11,7 +11,7 @@ from bft.common.config import Address, ClusterConfig, load_cluster
 from bft.common.config.cards import Card, CardReplica
 from bft.common.proofs.changes import MemberChange
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.execution.governance.policy import Policy, PolicyChange
+from bft.governance.policy import Policy, PolicyChange
 from bft.ops.descriptions.commands import effects
 from bft.ops.founding.first_policy import SHARE_BYTES
 from bft.ops.founding.kept_settings import kept_settings, read_settings

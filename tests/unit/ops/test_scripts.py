@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from bft.errors import ConfigurationError, InvalidArgument
-from bft.execution.governance.policy import PolicyChange
+from bft.governance.policy import PolicyChange
 from bft.ops.founding.first_policy import default_rights
 from bft.ops.founding.new_cluster import Terms, configuration
 from bft.ops.founding.provisioning import MemberPlan, create_member

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from bft.common.releases.importer import loaded
 from bft.errors import ExitCode
+from bft.releases.importer import loaded
 from bft.testing import NotDeterministic, ServiceHarness, check_determinism, determinism
 from tests.golden.files import GOLDEN
 from tests.unit.ops.journaled import bft

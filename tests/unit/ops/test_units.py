@@ -25,7 +25,7 @@ from bft.ops.running.rolling_restart import restart_rolling, restart_together
 from bft.ops.running.units import Units
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import judge_with_markers
-from bft.replica.storage.journal import JOURNAL
+from bft.storage.journal import JOURNAL
 from bft_deploy.hosts.inventory import Inventory
 from bft_deploy.hosts.removal import make_way
 from tests.e2e.shop import SERVICE, ShopCode

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from bft.errors import Outdated
-from bft.execution.governance.versions import Versions
+from bft.governance.versions import Versions
 from bft.ops.status.advice import LOCAL
 from bft.ops.status.observation import Observation
 from bft.ops.status.versions import NotYet, next_versions, older_bft_advice, require_supported_version

@@ -5,13 +5,13 @@ from contextlib import suppress
 import pytest
 
 from bft.common.proofs.journal import verify_batch
-from bft.common.releases.release import Release
 from bft.errors import ServiceError
-from bft.execution.governance.releases import Override
-from bft.execution.journal.entries import JournalEntry
+from bft.governance.releases import Override
+from bft.journal.entries import JournalEntry
 from bft.ops.progress import ignore
 from bft.ops.trial.recent_calls import RecentCalls
 from bft.ops.trial.upgrade_trial import Job, run
+from bft.releases.release import Release
 from tests.unit.ops.journaled import INTERVAL, typed
 from tests.unit.ops.till import KEY_VALUE_TILL, LOWERS_PRECISION, Till, till
 

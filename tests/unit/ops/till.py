@@ -3,16 +3,16 @@
 from decimal import localcontext
 from pathlib import Path
 
-from bft.common.releases.importer import loaded
-from bft.common.releases.kept import keep
-from bft.common.releases.release import Release
-from bft.execution.governance.pending_commands import CommandKind, encode_decision
-from bft.execution.governance.releases import Override, ReleaseCommand, Runs
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind, encode_decision
+from bft.governance.releases import Override, ReleaseCommand, Runs
+from bft.governance.versions import Versions
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.rules.versions import NEWEST
+from bft.releases.importer import loaded
+from bft.releases.kept import keep
+from bft.releases.release import Release
 from bft.service import StateMachine
-from tests.unit.execution.governance.statements import say
+from tests.unit.governance.statements import say
 from tests.unit.ops.journaled import Journaled, of_service, typed
 
 _SERVICE = "till:Till"

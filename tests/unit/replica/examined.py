@@ -5,11 +5,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from bft.common.codec import Examine
-from bft.execution.governance.policy import Policy
 from bft.execution.trace import Tracer
+from bft.governance.policy import Policy
 from bft.replica.node import Node
-from bft.replica.storage.recent_results import RecentResults
 from bft.service import Context, StateMachine
+from bft.storage.recent_results import RecentResults
 from tests.consensus.paper.stage import Stage
 from tests.unit.consensus.requests import operation, register
 

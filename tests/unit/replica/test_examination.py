@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from bft.execution.governance.policy import Policy
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
+from bft.governance.policy import Policy
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from tests.unit.replica.examined import Examined
 
 KEY = application_key(b"stamps/a")

@@ -10,13 +10,13 @@ from typing import Any, get_args, get_type_hints
 import pytest
 
 from bft.common.config.replica import Durability
-from bft.common.releases.kept import keep, kept_at
-from bft.common.releases.release import Release
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.loader import ServiceNotFound
+from bft.releases.kept import keep, kept_at
+from bft.releases.release import Release
 from bft.replica.local_releases import LocalReleases, inspect_installed
 from bft.replica.release_keeper import ReleaseKeeper
-from bft.replica.storage.release_note import ReleaseNote
+from bft.storage.release_note import ReleaseNote
 
 SOURCE = b"""
 from typing import Optional

@@ -13,9 +13,9 @@ from bft.consensus.effects import Amnesia
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.replica.first_start import FirstStart, begin_volume, prepare_volume
-from bft.replica.storage.directory import DataDirectory, Recovered
-from bft.replica.storage.first_start import BEGUN, BLANK, Marker, Volume
-from bft.replica.storage.wal_format import Identity
+from bft.storage.directory import DataDirectory, Recovered
+from bft.storage.first_start import BEGUN, BLANK, Marker, Volume
+from bft.storage.wal_format import Identity
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
 

@@ -8,11 +8,11 @@ import pytest
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import session_bytes_max
-from bft.execution.state.store import Store, SystemRecords
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
 from bft.replica.memory import memory_bytes
 from bft.service import OPERATION_WORK_MAX
+from bft.state.store import Store, SystemRecords
 from tests.helpers.traced import traced
 from tests.unit.execution.session_tables import execute, opened, request, table
 

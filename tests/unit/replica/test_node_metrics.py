@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bft.common.config.status import ProcessStatus
-from bft.execution.journal.sizes import UNLIMITED_BYTES
+from bft.journal.sizes import UNLIMITED_BYTES
 from bft.protocol.rejections import Rejection
 from bft.replica.monitoring import metrics
 from docs import generated

@@ -10,14 +10,14 @@ import pytest
 
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
 from bft.kv import KeyValue
 from bft.replica.recovery import recover
-from bft.replica.storage import backup
-from bft.replica.storage.directory import Recovered
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
+from bft.storage import backup
+from bft.storage.directory import Recovered
 from tests.helpers.restored import snapshot_of
-from tests.unit.replica.storage.snapshots import certificate, opened, write
+from tests.unit.storage.snapshots import certificate, opened, write
 
 
 def recover_from(directory: Path, content: dict[bytes, bytes], *, certified: dict[bytes, bytes]) -> None:

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import Versions
 from bft.protocol.rules.limits import MIGRATION_ROWS_MAX
 from bft.protocol.rules.versions import NEWEST
 from bft.service import ApplicationError

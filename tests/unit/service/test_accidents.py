@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import Versions
 from bft.protocol.contract.canonical import dumps_in_order
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.rules.versions import NEWEST, RULES

@@ -12,9 +12,9 @@ import pytest
 
 import bft
 from bft.client.typed.interface import Interface
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.gateways.http.openapi import document_of
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.ops.releases import premature_change
 from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE
 from bft.protocol.contract.typed_hooks import typed_hooks_of

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from bft.execution.governance.policy import Policy
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.policy import Policy
 from bft.protocol.contract.results import decode_result, is_ok
 from bft.service import (
     ApplicationError,

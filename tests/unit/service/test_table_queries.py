@@ -12,10 +12,10 @@ from bft.client import Client
 from bft.client.typed.tables import as_part, encode_query
 from bft.common.config.policy import policy_document, read_policy
 from bft.errors import ApplicationError, ConfigurationError
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.releases import ReleaseCommand, digest_of, encode_files
-from bft.execution.governance.versions import Versions
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Policy
+from bft.governance.releases import ReleaseCommand, digest_of, encode_files
+from bft.governance.versions import Versions
 from bft.ops.descriptions.policy_effects import policy_effects
 from bft.protocol.contract.results import NotOk, decode_result
 from bft.protocol.contract.users import for_user

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from bft.common.releases.importer import loaded
-from bft.common.releases.release import Release
+from bft.releases.importer import loaded
+from bft.releases.release import Release
 from bft.testing import DeclarationsDiffer, ServiceHarness, check_declarations, check_determinism, determinism
 
 OLD = """

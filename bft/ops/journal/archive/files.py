@@ -31,8 +31,8 @@ from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs
 from bft.common.proofs.journal import ProvenCheckpoint, verify_checkpoint
 from bft.common.proofs.journal_roots import ProvenRoot, with_proofs
 from bft.errors import EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
-from bft.execution.journal.sizes import NOTE_BYTES_MAX
-from bft.execution.journal.tiles import Tile
+from bft.journal.sizes import NOTE_BYTES_MAX
+from bft.journal.tiles import Tile
 from bft.protocol.messagepack import pack, typed_reader
 from bft_crypto import files
 from bft_crypto.merkle import Edge

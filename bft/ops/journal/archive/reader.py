@@ -8,8 +8,8 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry
 from bft.common.proofs.journal_roots import ProvenRoot
 from bft.errors import EnvironmentFailure, OtherFormat, VerificationFailed
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.segments import Head
+from bft.journal.entries import JournalEntry
+from bft.journal.segments import Head
 from bft.ops.journal.archive.files import CHECKPOINT, PRIVATE, PUBLIC, ProvenRange, Salvaged, joined, load_lost, without
 from bft.ops.journal.archive.salvage import salvage_ranges
 from bft.ops.journal.archive.segments import ArchivedSegments, FalselySigned

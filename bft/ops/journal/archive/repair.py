@@ -7,8 +7,8 @@ from contextlib import aclosing, suppress
 from bft.client.admin import JournalReader, NotServed
 from bft.common.proofs.journal_roots import ProvenRoot, compare
 from bft.errors import VerificationFailed
-from bft.execution.journal.hashes import Run
-from bft.execution.journal.segments import Head, NotKept
+from bft.journal.hashes import Run
+from bft.journal.segments import Head, NotKept
 from bft.ops.journal.archive.files import joined
 from bft.ops.journal.archive.opening import Progress
 from bft.ops.journal.archive.segments import ArchivedSegments

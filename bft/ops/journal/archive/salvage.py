@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bft.common.proofs.journal_roots import ProvenRoot, compare
 from bft.errors import VerificationFailed
-from bft.execution.journal.segments import NotKept
+from bft.journal.segments import NotKept
 from bft.ops.journal.archive.files import ProvenRange, Salvaged
 from bft.ops.journal.archive.segments import ArchivedSegments
 from bft_crypto.merkle import Edge

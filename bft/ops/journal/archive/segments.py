@@ -16,13 +16,13 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch
 from bft.common.proofs.journal_roots import ProvenRoot
 from bft.errors import EnvironmentFailure, OtherFormat, VerificationFailed
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.hashes import HashTree
-from bft.execution.journal.segments import Head, NotKept, Segments
-from bft.execution.journal.tiles import BUNDLES, HEIGHT, TILE_BYTES_MAX, WIDTH, Tile, index_path
+from bft.journal.entries import JournalEntry
+from bft.journal.hashes import HashTree
+from bft.journal.segments import Head, NotKept, Segments
+from bft.journal.tiles import BUNDLES, HEIGHT, TILE_BYTES_MAX, WIDTH, Tile, index_path
 from bft.ops.journal.archive.files import PRIVATE, PUBLIC, ProvenRange, naming, read_bounded
 from bft.protocol.messages import Digest, Seq
-from bft.replica.storage.hash_file import HASHES, SparseFile
+from bft.storage.hash_file import HASHES, SparseFile
 from bft_crypto import merkle
 from bft_crypto.digests import sha256
 from bft_crypto.merkle import Edge

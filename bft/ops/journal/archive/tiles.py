@@ -5,9 +5,9 @@ from contextlib import suppress
 from itertools import count
 
 from bft.errors import VerificationFailed
-from bft.execution.journal.hashes import HashTree
-from bft.execution.journal.segments import NotKept
-from bft.execution.journal.tiles import BUNDLES, WIDTH, Tile
+from bft.journal.hashes import HashTree
+from bft.journal.segments import NotKept
+from bft.journal.tiles import BUNDLES, WIDTH, Tile
 from bft.ops.journal.archive.segments import ArchivedSegments
 from bft_crypto import merkle
 

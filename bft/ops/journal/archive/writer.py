@@ -21,10 +21,10 @@ from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import ProvenCheckpoint
 from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.execution.journal.hashes import Run
-from bft.execution.journal.notes import origin_of, verifier_key
-from bft.execution.journal.segments import Head, NotKept
-from bft.execution.journal.tiles import WIDTH, Tile
+from bft.journal.hashes import Run
+from bft.journal.notes import origin_of, verifier_key
+from bft.journal.segments import Head, NotKept
+from bft.journal.tiles import WIDTH, Tile
 from bft.ops.journal.archive.files import (
     CHECKPOINT,
     KEYS,
@@ -53,8 +53,8 @@ from bft.ops.journal.archive.salvage import salvage_ranges
 from bft.ops.journal.archive.segments import ArchivedSegments
 from bft.ops.journal.archive.tiles import Content, known_hashes, lower_tiles, proven_leaves, upper_tiles
 from bft.protocol.quorum import Quorums
-from bft.replica.storage import files
-from bft.replica.storage.hash_file import HASHES
+from bft.storage import files
+from bft.storage.hash_file import HASHES
 from bft_crypto.keys import InvalidKey, PrivateKey
 
 SIGNING_KEY: Final = "archive.key"

@@ -1,6 +1,6 @@
 """The rules for releases of a service and for the READY statements about them."""
 
-from bft.execution.governance.releases import Runs, subject_of
+from bft.governance.releases import Runs, subject_of
 from bft.protocol.messages import Request, RequestKind
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge

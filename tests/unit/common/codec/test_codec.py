@@ -26,7 +26,6 @@ from bft.common.codec import (
 )
 from bft.common.codec.sizes import PROVE_KEY, QUERY_BYTES, QUERY_OPERATIONS, WATCH_OPERATION
 from bft.errors import InvalidMessage
-from bft.execution.state.nodes import NAME_BYTES
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import (
     Authenticated,
@@ -58,6 +57,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.state.nodes import NAME_BYTES
 from bft_crypto.certificates import Role
 
 N = 4

@@ -54,8 +54,6 @@ from bft.common.codec import (
     message_type,
 )
 from bft.errors import InvalidMessage
-from bft.execution.state.nodes import NAME_BYTES
-from bft.execution.state.transfer import TOP
 from bft.protocol.messagepack import pack
 from bft.protocol.messages import (
     Authenticated,
@@ -94,6 +92,8 @@ from bft.protocol.messages import (
     ViewChangeAck,
 )
 from bft.protocol.parameters import Parameters
+from bft.state.nodes import NAME_BYTES
+from bft.state.transfer import TOP
 from bft_crypto.certificates import Role
 
 N = 4

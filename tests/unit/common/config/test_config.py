@@ -10,8 +10,8 @@ from bft.common.config import Address, ClusterConfig, Member, ReplicaEntry, load
 from bft.common.config.replica import Durability, dump_replica, load_replica
 from bft.common.config.table import parse_toml
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.execution.governance.policy import Policy
-from bft.execution.journal.sizes import UNLIMITED_BYTES
+from bft.governance.policy import Policy
+from bft.journal.sizes import UNLIMITED_BYTES
 from bft.protocol.parameters import MS, Parameters
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, Subject

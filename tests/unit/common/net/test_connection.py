@@ -36,7 +36,7 @@ from bft.errors import EnvironmentFailure
 from bft.kv import encode_get
 from bft.protocol.messages import Batch, Bodies, FetchBatches, Refusal
 from bft.protocol.rejections import Rejection
-from bft.replica import Node
+from bft.replica.node import Node
 from bft_crypto import asn1, tls
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of

@@ -10,12 +10,12 @@ from bft.common.config import Address, ClusterConfig, load_cluster
 from bft.common.config.first_values import first_values
 from bft.common.net.greeting import ConnectionRefused, Greeting, Stage
 from bft.errors import ConfigurationError
-from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
 from bft.protocol.parameters import Parameters
 from bft.sim.signatures.symbolic import symbolic_replica
 from bft_crypto.certificates import Role
-from tests.unit.execution.governance.consortium import FOUR, card, founded, offer
+from tests.unit.governance.consortium import FOUR, card, founded, offer
 
 CLUSTER = replace(founded(*FOUR, threshold=3), parameters=Parameters(n=4), service_options={"history_seconds": 1})
 

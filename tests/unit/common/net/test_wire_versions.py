@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from bft.authenticator import Authenticator
 from bft.client._direct.admin_connection import connected
 from bft.common.codec import MessageType, encode_frame
-from bft.common.codec.auth import Authenticator
 from bft.common.codec.signer import KeySigner
 from bft.common.config import Address
 from bft.protocol.messages import FetchBatches

@@ -9,10 +9,10 @@ from bft.common.config import Address, ClusterConfig, Member
 from bft.common.config.cards import Card, CardReplica
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs, make_epoch_proof
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.state.system_records import SEQ, SystemRecord
+from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.protocol.quorum import Quorums
+from bft.state.system_records import SEQ, SystemRecord
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import MemberStatement
 from tests.helpers.restored import snapshot_of

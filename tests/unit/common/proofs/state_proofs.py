@@ -2,10 +2,10 @@
 
 from bft.common.codec.signer import KeySigner
 from bft.common.proofs.state_proof import StateProof
-from bft.execution.state.snapshot import Snapshot
-from bft.execution.state.tree_keys import application_key, system_key
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.protocol.parameters import Parameters
+from bft.state.snapshot import Snapshot
+from bft.state.tree_keys import application_key, system_key
 from tests.helpers.restored import snapshot_of
 from tests.unit.client.world import REPLICA_KEYS, cluster_of
 

@@ -9,7 +9,7 @@ from bft.common.config.cards import CardReplica
 from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.pending_commands import CommandKind, PendingCommand
 from tests.unit.common.proofs.epochs import FOUR, SEQUENCE, ClusterWithKeys
 
 

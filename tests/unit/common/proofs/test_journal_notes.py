@@ -10,7 +10,7 @@ from bft.common.config import Address, ClusterConfig, ReplicaEntry
 from bft.common.proofs.epochs import Epochs
 from bft.common.proofs.journal import verify_checkpoint
 from bft.errors import VerificationFailed
-from bft.execution.journal.notes import JournalCheckpoint, origin_of
+from bft.journal.notes import JournalCheckpoint, origin_of
 from bft.protocol.parameters import Beginning, Parameters
 from bft_crypto.keys import PrivateKey
 

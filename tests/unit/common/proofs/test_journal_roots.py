@@ -7,7 +7,7 @@ import pytest
 from bft.common.proofs.journal import validate_entry, verify_batch, verify_checkpoint
 from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories
 from bft.errors import VerificationFailed
-from bft.execution.journal.entries import JournalEntry
+from bft.journal.entries import JournalEntry
 from tests.helpers.archives import History, make_world
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from bft.common.config import ClusterConfig
 from bft.common.proofs.member_keys import CertifiedMemberKeys
-from bft.execution.governance.ports import CertifiedClient, RevokedCertificates
+from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, der_of_pem, pem_of
 from bft_crypto.cutoffs import Validity

@@ -2,7 +2,7 @@
 
 from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.receipt import calls_of
-from bft.execution.journal.entries import JournalEntry
+from bft.journal.entries import JournalEntry
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, RequestKind
 from tests.unit.common.proofs.vectors import PUT, STORED, Consortium
 

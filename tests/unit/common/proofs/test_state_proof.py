@@ -10,8 +10,8 @@ from bft.common.proofs.envelope import Provenance, begins_like
 from bft.common.proofs.receipt import Receipt
 from bft.common.proofs.state_proof import ProvenState, StateProof
 from bft.errors import VerificationFailed
-from bft.execution.state.tree_keys import application_key
 from bft.protocol.parameters import Parameters
+from bft.state.tree_keys import application_key
 from tests.helpers.restored import snapshot_of
 from tests.unit.client.world import cluster_of
 from tests.unit.common.proofs.state_proofs import CLOCK, CLUSTER, CONTENT, PROOF, STATE, TIME_NS, certificate, proof_of

@@ -30,12 +30,10 @@ from bft.common.proofs.event_receipt import EventReceipt
 from bft.common.proofs.journal_path import JournalPath, SignedEntry
 from bft.common.proofs.receipt import Receipt, Voucher
 from bft.common.proofs.state_proof import StateProof
-from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.journal.entries import JournalEnd, JournalEntry
-from bft.execution.journal.notes import JournalCheckpoint, origin_of
-from bft.execution.journal.records import JournalEvent
-from bft.execution.state.system_records import SystemRecord
-from bft.execution.state.tree_keys import application_key
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.journal.entries import JournalEnd, JournalEntry
+from bft.journal.notes import JournalCheckpoint, origin_of
+from bft.journal.records import JournalEvent
 from bft.kv.records import next_entry
 from bft.ops.evidence_file import EvidenceFile
 from bft.protocol import messages as m
@@ -43,6 +41,8 @@ from bft.protocol.contract.results import encode_error, encode_ok
 from bft.protocol.messagepack import pack
 from bft.protocol.parameters import SECOND, Parameters
 from bft.protocol.quorum import Quorums
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from bft_crypto import merkle
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.digests import sha256, tagged

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from bft.consensus.scheduling.admission import TENANTS, RelayBudget, make_capacity
-from bft.consensus.scheduling.cost import Estimate
 from bft.consensus.scheduling.request_pool import ENTRY_BYTES, RequestPool, size_of
+from bft.protocol.cost import Estimate
 from bft.protocol.parameters import MS, SECOND, Parameters
 from bft.protocol.rules.prices import SMALL
 from tests.unit.consensus.requests import operation

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from bft.consensus.scheduling.batcher import Batcher
-from bft.consensus.scheduling.cost import ExpectedCosts, declared
 from bft.consensus.scheduling.request_pool import RequestPool
+from bft.protocol.cost import ExpectedCosts, declared
 from bft.protocol.messages import Authenticated, Request
 from bft.protocol.parameters import MS, SECOND, Parameters
 from bft.protocol.rules.prices import SMALL

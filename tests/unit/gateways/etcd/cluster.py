@@ -11,9 +11,9 @@ from typing import Self
 from bft import kv
 from bft.client import Change, Read, Result
 from bft.errors import ApplicationError, Compacted
-from bft.execution.governance.policy import Policy, Rule
 from bft.gateways.etcd.errors import Refused, refusal_of
 from bft.gateways.etcd.gateway import Gateway
+from bft.governance.policy import Policy, Rule
 from bft.testing import ServiceHarness
 
 

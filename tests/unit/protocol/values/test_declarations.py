@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.common.releases.release import Release
+from bft.releases.release import Release
 from bft.service import ApplicationError
 from bft.testing import DeclarationsDiffer, ServiceHarness, check_declarations, check_determinism
 from tests.unit.service.versioned import release

@@ -19,8 +19,8 @@ from bft.consensus.events import Event, Start
 from bft.consensus.replica import Replica
 from bft.consensus.scheduling.disk_guard import DiskUse
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.pending_commands import PendingCommand
-from bft.execution.governance.roll_call import ready_statement
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.roll_call import ready_statement
 from bft.kv import KeyValue
 from bft.protocol.messages import (
     Authenticated,

@@ -1,6 +1,6 @@
 """Set up the situations in which a read has to wait or is refused."""
 
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from tests.unit.replica.rounds.machine import Machine
 
 NOBODY_MAY_READ = Policy([("access-control",)])

@@ -22,7 +22,7 @@ from bft.common.codec import (
 from bft.consensus.events import ReleaseCheckpoint
 from bft.consensus.recovery.restart import Recovery
 from bft.consensus.replica import Replica
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.kv import encode_get, encode_put, stored_key
 from bft.protocol.messages import FetchState, Refusal, StateChunk
 from bft.protocol.parameters import MS

@@ -6,15 +6,15 @@ import pytest
 from msgspec.structs import replace
 
 from bft.common.codec import AskJournal, Entries, FetchEntries, FetchRecords, JournalNote, JournalSignature, Records
-from bft.execution.journal.kept import KeptJournal
-from bft.execution.journal.notes import JournalCheckpoint, read_note
-from bft.execution.journal.sizes import CHUNK_BYTES
+from bft.execution.kept_journal import KeptJournal
+from bft.journal.notes import JournalCheckpoint, read_note
+from bft.journal.sizes import CHUNK_BYTES
 from bft.protocol.messages import Checkpoint
 from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.replica.rounds.journal_fetch import ANSWER_NS, JournalFetch
-from bft.replica.storage.journal import JournalWriter
 from bft.sim.machine.journal import MemoryJournal, journal_ports
-from tests.unit.execution.journal.written import INTERVAL, Written
+from bft.storage.journal import JournalWriter
+from tests.unit.journal.written import INTERVAL, Written
 from tests.unit.replica.rounds.machine import Machine
 
 REPEAT_NS = Thresholds().journal_repeat_ns

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from bft.consensus.recovery.restart import Recovery
-from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.roll_call import ready_statement
+from bft.governance.pending_commands import CommandKind
+from bft.governance.roll_call import ready_statement
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND, Thresholds
 from bft.protocol.rules.limits import VALID_NS_MAX

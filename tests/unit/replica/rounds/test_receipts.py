@@ -16,9 +16,9 @@ from bft.common.codec import (
 )
 from bft.common.proofs.event_receipt import EventReceipt
 from bft.common.proofs.receipt import Receipt
-from bft.execution.journal.entries import JournalEntry
-from bft.execution.journal.notes import JournalCheckpoint
-from bft.execution.journal.records import JournalEvent, decode_record
+from bft.journal.entries import JournalEntry
+from bft.journal.notes import JournalCheckpoint
+from bft.journal.records import JournalEvent, decode_record
 from bft.protocol.messages import Authenticated, Checkpoint, Request
 from bft.service import ReadContext
 from bft.sim.machine.journal import MemoryJournal, journal_ports

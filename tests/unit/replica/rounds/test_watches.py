@@ -8,7 +8,7 @@ from bft import kv
 from bft.common.codec import Watch, WatchAnswer, WatchProgress
 from bft.common.codec.sizes import WATCHES
 from bft.consensus.replica import Replica
-from bft.execution.governance.policy import Policy
+from bft.governance.policy import Policy
 from bft.kv import encode_events, encode_put, reads
 from bft.protocol.contract.results import has_code
 from bft.protocol.parameters import SECOND

@@ -13,7 +13,7 @@ import yaml
 from bft.common.config import settings
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
-from tests.unit.replica.exported_metrics import all_metrics
+from tests.helpers.status.exported_metrics import all_metrics
 
 _DOCS: Final = Path(__file__).parent
 

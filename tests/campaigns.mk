@@ -69,10 +69,10 @@ test-other-python: $(READY) $(OTHER)-tests/.deps ## Run the quick and the costly
 	  ARGS='$(WITHOUT_E2E) --cov=bft --cov=crypto --cov-branch --cov-report=json:build/coverage.json $(ARGS)'
 
 old-release: $(READY) ## Install release 0.6.0 from the repository's history into the cache, for the upgrade test
-	@$(PY) -m tests.upgrade.releases
+	@$(PY) -m tests.helpers.processes.old_releases
 
 test-upgrade: old-release ## Upgrade real clusters of 0.6.0 under load, with UPGRADE_ROUNDS=3 rollbacks, and check that no call fails (at most 10 minutes each)
-	@UPGRADE_ROUNDS=$(UPGRADE_ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_old_release.py -m slow
+	@UPGRADE_ROUNDS=$(UPGRADE_ROUNDS) $(PY) -m pytest -q -s tests/upgrade/test_old_release.py -m slow
 
 release-check: $(READY) ## Run everything that CI omits and print a summary, skipping the steps that have passed; ARGS='mutants spec' selects steps
 	@$(MAKE) $(RELEASE_STEPS) prepare
@@ -105,14 +105,14 @@ soak: $(READY) ## Run one cluster for MINUTES=30 through faults, frozen connecti
 	@SOAK_MINUTES=$(MINUTES) $(PY) -m pytest -q -s tests/e2e/test_soak.py -m slow
 
 kubernetes: $(READY) $(KUBERNETES)/kube-apiserver ## Run a Kubernetes control plane on the etcd gateway, through a killed primary, a lying replica and a killed gateway
-	@KUBERNETES_BIN=$(KUBERNETES) $(PY) -m pytest -q -s tests/e2e/test_control_plane.py -m slow
+	@KUBERNETES_BIN=$(KUBERNETES) $(PY) -m pytest -q -s tests/outside/kubernetes/test_control_plane.py -m slow
 
 kubelet: $(READY) $(KUBELET)/kubelet ## Follow docs/operating/kubernetes.md under a real kubelet while a client writes (10 minutes; needs root, cgroups v1 and micromamba)
-	@KUBELET_BIN=$(KUBELET) $(PY) -m pytest -q -s tests/e2e/test_kubelet.py -m slow
+	@KUBELET_BIN=$(KUBELET) $(PY) -m pytest -q -s tests/outside/kubernetes/test_kubelet.py -m slow
 
 hosts: $(READY) $(ANSIBLE)/.deps ## Lint the playbooks, and follow docs/operating/deploy.md on hosts with real sshd and systemd, and run the units through outages (25 minutes; needs root)
 	@PATH="$(ANSIBLE)/bin:$$PATH" ansible-lint --offline --strict --profile production deploy/bft_deploy/hosts/*.yml
-	@PATH="$(ANSIBLE)/bin:$$PATH" $(PY) -m pytest -q -s tests/e2e/test_hosts.py tests/e2e/test_systemd_units.py -m e2e $(ARGS)
+	@PATH="$(ANSIBLE)/bin:$$PATH" $(PY) -m pytest -q -s tests/outside/hosts/test_hosts.py tests/outside/hosts/test_systemd_units.py -m e2e $(ARGS)
 
 attacks: $(READY) ## Measure a client's performance alongside hostile tenants and a faulty replica; ARGS='--short delay ten-large' selects attacks
 	@$(PY) -m tests.campaigns.attacks.run $(ARGS)
@@ -133,7 +133,7 @@ twins: $(READY) ## Run one replica twice, with the twins partitioned for DEPTH=2
 	@$(PY) -m bft.sim.search.run_twins --depth $(DEPTH) --budget $(BUDGET)
 
 spec: $(READY) $(TLA2TOOLS) ## Check the TLA+ specification, and the simulator's runs against it (needs Java); TLA2TOOLS=/path/to/tla2tools.jar selects another TLC
-	@TLA2TOOLS=$(TLA2TOOLS) $(PY) -m tests.consensus.spec.run $(ARGS)
+	@TLA2TOOLS=$(TLA2TOOLS) $(PY) -m tests.campaigns.spec.run $(ARGS)
 
 mutants-sim: $(READY) ## Measure how quickly the dense runs find past bugs; ARGS='--draw 40 --budget 60 --tries 1' for generated mutants, ARGS=--help
 	@$(PY) -m tests.campaigns.mutants.seeds $(ARGS)
@@ -145,7 +145,7 @@ witness: $(READY) $(WITNESS) ## Have the archives of a real cluster cosigned by 
 	@WITNESS=$(WITNESS) $(PY) -m pytest -q tests/e2e/test_witness.py -m slow
 
 clients: $(READY) $(GENERATOR)/.deps ## Run generated Go, Java, TypeScript and Python clients against a real HTTP gateway (needs their compilers)
-	@GENERATOR=$(GENERATOR) $(PY) -m pytest -q tests/e2e/test_generated_clients.py -m slow $(ARGS)
+	@GENERATOR=$(GENERATOR) $(PY) -m pytest -q tests/outside/clients/test_generated_clients.py -m slow $(ARGS)
 
 analysts: $(READY) $(ANALYSTS)/.deps ## Read every type of the SQL copy with DuckDB and pandas (needs PostgreSQL)
 	@PYTHONPATH=$(ANALYSTS) $(PY) -m pytest -q tests/outside/sql/test_analysts.py -m slow $(ARGS)
@@ -154,7 +154,7 @@ analysts: $(READY) $(ANALYSTS)/.deps ## Read every type of the SQL copy with Duc
 postgres: $(READY) ## Run the tests of the SQL copy on PostgreSQL 18, which has more time limits than Debian's (needs micromamba)
 	@place=$$(mktemp -d); trap 'rm -rf "$$place"' EXIT; chmod 755 "$$place"; \
 	  micromamba create --yes --quiet --prefix "$$place/pg" --override-channels --channel conda-forge postgresql=$(POSTGRES_VERSION); \
-	  PATH="$$place/pg/bin:$$PATH" $(PY) -m pytest -q tests/outside/sql --ignore tests/outside/sql/test_analysts.py -m e2e $(ARGS)
+	  PATH="$$place/pg/bin:$$PATH" $(PY) -m pytest -q tests/outside/sql tests/campaigns/fuzz/test_sql_copy.py --ignore tests/outside/sql/test_analysts.py -m e2e $(ARGS)
 
 sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and Debian's golang-golang-x-mod-dev, or GOPATH)
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/outside/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Mapping, Sequence
 
-from tests.e2e.harness import ROOT
-from tests.e2e.transcript import Transcript
+from tests.helpers.processes.transcript import Transcript
+from tests.helpers.repository import ROOT
 
 _REAL_MACHINE = "--host bft.north.example --listen 0.0.0.0"
 

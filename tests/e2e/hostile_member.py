@@ -38,7 +38,7 @@ from bft_crypto.certificates import Certificate, Role
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
 from bft_crypto.keys import PrivateKey
-from tests.e2e.harness import ProcessCluster
+from tests.helpers.processes.cluster import ProcessCluster
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """Read the progress of a replica's recovery."""
 
-from tests.e2e.harness import ProcessCluster
+from tests.helpers.processes.cluster import ProcessCluster
 
 
 def recovery_state(cluster: ProcessCluster, replica: int) -> str | None:

@@ -8,7 +8,7 @@ import pytest
 
 from bft.ops.directory import replicas_by_key
 from bft.ops.machines.hosts import CURRENT, REPLICAS, add_directories
-from tests.e2e.harness import ProcessCluster
+from tests.helpers.processes.cluster import ProcessCluster
 
 
 def use_a_stand_in_host(cluster: ProcessCluster, host: Path, monkeypatch: pytest.MonkeyPatch) -> None:

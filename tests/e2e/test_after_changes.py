@@ -22,10 +22,10 @@ from bft.errors import ExitCode
 from bft.ops.directory import replicas_by_key
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines.hosts import add_directories
-from tests.e2e.etcd import gateway
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, stop, wait_until
-from tests.unit.cli.commands import COMMANDS
-from tests.unit.cli.dashboard import fetch, served
+from tests.helpers.commands import COMMANDS
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, make, stop, wait_until
+from tests.helpers.processes.dashboard import fetch, served
+from tests.helpers.processes.etcd_gateway import gateway
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -81,7 +81,7 @@ WITH_A_REPLICA: Final = (
     "cluster down",
     "cluster logs",
     "cluster begin",
-    "cluster install",  # tests/e2e/test_hosts.py runs it after changes of members
+    "cluster install",  # tests/outside/hosts/test_hosts.py runs it after changes of members
     "replica ready",
     "replica repair",
     "replica accept-results",

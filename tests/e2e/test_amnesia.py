@@ -9,8 +9,8 @@ from bft.common.config.replica import FIRST_START
 from bft.errors import ExitCode
 from bft.ops.machines import launcher
 from bft.protocol.parameters import Thresholds
-from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
 from tests.e2e.recovery import recovery_state
+from tests.helpers.processes.cluster import ProcessCluster, kill, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e
 WINDOW = 16

@@ -16,13 +16,14 @@ import pytest
 from bft import NotAuthorised, RolledBack, kv, sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, kill, make, set_protocol, stop, wait_until
-from tests.e2e.transcript import Transcript
-from tests.helpers.archives import files_in
+from tests.helpers.execution.archives import files_in
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, kill, make, set_protocol, stop, wait_until
+from tests.helpers.processes.transcript import Transcript
+from tests.helpers.repository import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = ROOT / "docs"
 PAGE = DOCS / "coding/auditing.md"
 INTERVAL = 4  # batches between two checkpoints
 # What the page describes without showing the commands.

@@ -12,8 +12,8 @@ import pytest
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, kill, stop, wait_until
-from tests.e2e.shop import SERVICE, ShopCode, call
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, kill, stop, wait_until
+from tests.helpers.processes.shop import SERVICE, ShopCode, call
 
 pytestmark = pytest.mark.e2e
 

@@ -17,7 +17,7 @@ from bft.ops.machines import launcher
 from bft.ops.restore.backup import back_up_replica
 from bft.state.blocks import Blocks
 from bft.storage.backup import verify
-from tests.e2e.harness import ProcessCluster, make, set_protocol, stop
+from tests.helpers.processes.cluster import ProcessCluster, make, set_protocol, stop
 
 pytestmark = pytest.mark.e2e
 

@@ -8,7 +8,7 @@ import pytest
 from bft.client import connect
 from bft.errors import ExitCode
 from bft.ops.machines import launcher
-from tests.e2e.harness import ProcessCluster, load, read_back
+from tests.helpers.processes.cluster import ProcessCluster, load, read_back
 
 pytestmark = pytest.mark.e2e
 

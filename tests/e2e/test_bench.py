@@ -22,8 +22,9 @@ from bft_bench.suites.interfaces.callers import Blocking
 from bft_bench.suites.scale import ROWS
 from bft_bench.systems.pbft import PbftSystem
 from bft_bench.systems.processes import ReplicaProcesses
-from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, kill, redirected, wait_until
-from tests.outside.hosts.loopback import LoopbackHosts, loopback_hosts
+from tests.e2e.loopback_hosts import LoopbackHosts, loopback_hosts
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, kill, redirected, wait_until
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 LIGHT = ("--warmup", "0", "--clients", "1", "--concurrency", "4", "--keys", "50")

@@ -14,8 +14,8 @@ from bft.cli import main
 from bft.errors import EnvironmentFailure, ExitCode
 from bft_bench import janitor
 from bft_bench.hosts import connection, installations
-from tests.e2e.harness import redirected, wait_until
-from tests.outside.hosts.loopback import ADDRESSES, LoopbackHosts, loopback_hosts
+from tests.e2e.loopback_hosts import ADDRESSES, LoopbackHosts, loopback_hosts
+from tests.helpers.processes.cluster import redirected, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

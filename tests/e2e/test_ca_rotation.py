@@ -20,8 +20,8 @@ from bft_crypto.ca import never_expires
 from bft_crypto.certificates import Certificate
 from bft_crypto.cutoffs import FOR_EVER, Holder, encode_cutoff
 from bft_crypto.revocation import ENTRIES_MAX
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, load, read_back, wait_until
-from tests.unit.gateways.etcd.served import free_address
+from tests.helpers.etcd.served import free_address
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, load, read_back, wait_until
 
 WRITER = """
 import sys, bft

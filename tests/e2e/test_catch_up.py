@@ -16,8 +16,8 @@ from bft.client import ClientSettings
 from bft.common.config import load_cluster
 from bft.ops.machines import launcher
 from bft.storage.block_file import COMMIT_BYTES
-from tests.e2e.harness import ProcessCluster, kill, load, set_protocol, wait_until
-from tests.unit.storage.snapshots import flip_last_byte_of
+from tests.helpers.execution.snapshots import flip_last_byte_of
+from tests.helpers.processes.cluster import ProcessCluster, kill, load, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e
 MISSED = 1_500  # operations; many times the window below

@@ -12,8 +12,9 @@ import pytest
 from bft.ops.governance import approvals
 from bft.ops.machines import launcher
 from bft.protocol.parameters import Parameters
-from tests.e2e.harness import ROOT, wait_until
-from tests.e2e.transcript import Transcript
+from tests.helpers.processes.cluster import wait_until
+from tests.helpers.processes.transcript import Transcript
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 

@@ -24,9 +24,8 @@ from bft.errors import ExitCode
 from bft.ops.machines import launcher
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, Role
-from tests.e2e.harness import (
+from tests.helpers.processes.cluster import (
     ENVIRONMENT,
-    ROOT,
     ProcessCluster,
     kill,
     load,
@@ -35,6 +34,7 @@ from tests.e2e.harness import (
     read_back,
     wait_until,
 )
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 

@@ -23,8 +23,9 @@ from bft.protocol.messages import Commit, Prepare, PrePrepare, Statement
 from bft.storage import wal_segments as segments
 from bft.storage.records import decode_record
 from bft.storage.wal_format import PAGE, Identity, read_content
-from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, load, read_back, wait_until
 from tests.e2e.recording_replica import FRAMES, contradictions, statements
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, load, read_back, wait_until
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 RECORDER = "tests.e2e.recording_replica"

@@ -6,7 +6,7 @@ import pytest
 
 from bft.client import connect
 from bft.consensus.effects import ViewChangeCause
-from tests.e2e.harness import ProcessCluster, causes_of_view_changes, kill, make_patient, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, causes_of_view_changes, kill, make_patient, wait_until
 
 pytestmark = pytest.mark.e2e
 

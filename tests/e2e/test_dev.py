@@ -22,8 +22,8 @@ from bft.cli.dev.source import Source
 from bft.common.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until
-from tests.unit.common.proofs.chromium import Tab, chromium
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, make, wait_until
+from tests.helpers.proofs.chromium import Tab, chromium
 
 pytestmark = pytest.mark.e2e
 

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e import harness
-from tests.outside.sql.databases import Reports
-from tests.unit.ops.journaled import bft
+from tests.helpers.execution.journaled import bft
+from tests.helpers.processes.cluster import ProcessCluster, stop
+from tests.helpers.sql.databases import Reports
 
 pytestmark = pytest.mark.e2e
 SERVICE = """
@@ -37,7 +37,7 @@ def test_a_sync_from_the_cluster_turns_exported_decimals_into_numbers(tmp_path: 
         bft("call", "sell", "price=100", "version=1.10", "--cluster", cluster)
         bft("journal", "sync", synced, "--cluster", cluster)
     finally:
-        harness.stop(harness.ProcessCluster(cluster))
+        stop(ProcessCluster(cluster))
     query = "SELECT arguments ->> 'price', arguments ->> 'version' FROM operations WHERE name = 'sell'"
     for replica in cluster.glob("replica-?"):
         if (replica / "data" / "journal" / "checkpoint").exists():

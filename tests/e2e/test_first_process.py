@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import ENVIRONMENT, make, wait_until
-from tests.unit.gateways.etcd.served import free_address
+from tests.helpers.etcd.served import free_address
+from tests.helpers.processes.cluster import ENVIRONMENT, make, wait_until
 
 CONTAINER = ["unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child"]
 

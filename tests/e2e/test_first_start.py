@@ -25,7 +25,7 @@ from bft.ops.status.observation import fetch_json, why_not_ready
 from bft.storage.first_start import Marker
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, make, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
 _FILES = ("cluster.toml", "replica.toml", "replica.crt", "replica.key")

@@ -13,7 +13,7 @@ import pytest
 from bft.client import Client, connect
 from bft.errors import ApplicationError, ExitCode
 from bft.kv import DeleteResult
-from tests.e2e.harness import (
+from tests.helpers.processes.cluster import (
     ProcessCluster,
     causes_of_view_changes,
     kill,
@@ -23,7 +23,7 @@ from tests.e2e.harness import (
     set_protocol,
     wait_until,
 )
-from tests.unit.storage.full_disks import fill
+from tests.helpers.processes.full_disks import fill
 
 pytestmark = pytest.mark.e2e
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import WEB_BIN, WEB_ENVIRONMENT, ProcessCluster
+from tests.helpers.processes.cluster import WEB_BIN, WEB_ENVIRONMENT, ProcessCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.skipif(not WEB_BIN, reason="run `make test-web`")]
 at_every_moment = pytest.mark.parametrize(

@@ -31,8 +31,8 @@ from bft.sim.linearizability.history import (
 )
 from bft_bench.emulation.network import Links, Profile, proxied
 from bft_bench.emulation.proxy import LinkProxy
-from tests.e2e.harness import ProcessCluster
-from tests.e2e.histories import CLIENTS, CORRECT, LIAR, Processes, prepare, running, until
+from tests.helpers.processes.cluster import ProcessCluster
+from tests.helpers.processes.histories import CLIENTS, CORRECT, LIAR, Processes, prepare, running, until
 from tests.helpers.recorder import Recorder
 
 ROUNDS: Final = int(os.environ.get("HISTORY_ROUNDS", "25"))  # for the slow tests

@@ -12,8 +12,8 @@ from bft.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.protocol.rules.versions import NEWEST
 from bft.releases.importer import loaded
-from tests.e2e.harness import ProcessCluster, wait_until
-from tests.e2e.shop import SERVICE, ShopCode, call
+from tests.helpers.processes.cluster import ProcessCluster, wait_until
+from tests.helpers.processes.shop import SERVICE, ShopCode, call
 from tests.helpers.releases import command_for
 
 pytestmark = pytest.mark.e2e

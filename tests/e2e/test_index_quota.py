@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import stop, wait_until
-from tests.e2e.shop import ShopCode, make_shop
+from tests.helpers.processes.cluster import stop, wait_until
+from tests.helpers.processes.shop import ShopCode, make_shop
 
 pytestmark = pytest.mark.e2e
 

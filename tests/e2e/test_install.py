@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT
-from tests.e2e.wheels import build_wheel, install_wheel
+from tests.helpers.processes.wheels import build_wheel, install_wheel
+from tests.helpers.repository import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 

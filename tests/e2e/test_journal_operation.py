@@ -10,7 +10,7 @@ import pytest
 
 from bft import BftError, sync
 from bft.ops.governance import reconfiguration
-from tests.e2e.harness import ProcessCluster, make, set_protocol, stop, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, make, set_protocol, stop, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

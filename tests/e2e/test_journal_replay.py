@@ -8,9 +8,8 @@ import pytest
 
 from bft.ops.free_addresses import free_base_port
 from bft.ops.journal.archive.opening import open_archive
-from tests.e2e import harness
-from tests.e2e.harness import ProcessCluster
-from tests.unit.ops.journaled import PAYMENTS, bft, shown
+from tests.helpers.execution.journaled import PAYMENTS, bft, shown
+from tests.helpers.processes.cluster import ProcessCluster, stop
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 SMALL = ("--protocol", "checkpoint_interval=4", "--protocol", "window=8")
@@ -20,7 +19,7 @@ SMALL = ("--protocol", "checkpoint_interval=4", "--protocol", "window=8")
 def old(tmp_path: Path) -> Iterator[Path]:
     yield tmp_path / "old"
     for name in ("old", "new"):
-        harness.stop(ProcessCluster(tmp_path / name))
+        stop(ProcessCluster(tmp_path / name))
 
 
 def test_a_restore_can_undo_a_mistaken_delete_and_continue_the_journal(old: Path, tmp_path):

@@ -9,8 +9,8 @@ from bft.governance.versions import Versions
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ProcessCluster, make_patient, stop
-from tests.integration.revocation_lists import sign
+from tests.helpers.nodes.revocation_lists import sign
+from tests.helpers.processes.cluster import ProcessCluster, make_patient, stop
 
 pytestmark = pytest.mark.slow
 

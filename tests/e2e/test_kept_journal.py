@@ -12,7 +12,7 @@ from bft.journal.segments import Segments
 from bft.protocol.messages import Outcome
 from bft.storage.journal import CHECKPOINT, JournalDirectory
 from bft_crypto import merkle
-from tests.e2e.harness import ProcessCluster, kill, make, set_protocol, stop, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, kill, make, set_protocol, stop, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -16,7 +16,7 @@ import pytest
 from bft.common.config import Address
 from bft.common.config.replica import load_replica
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, make, wait_until
+from tests.helpers.processes.cluster import ENVIRONMENT, make, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -16,7 +16,14 @@ import pytest
 
 import bft
 from bft.sync import SyncClient
-from tests.e2e.harness import ENVIRONMENT, WEB_BIN, WEB_ENVIRONMENT, ProcessCluster, set_protocol, wait_until
+from tests.helpers.processes.cluster import (
+    ENVIRONMENT,
+    WEB_BIN,
+    WEB_ENVIRONMENT,
+    ProcessCluster,
+    set_protocol,
+    wait_until,
+)
 
 pytestmark = pytest.mark.e2e
 PYTHON = [sys.executable, "-W", "ignore:This process"]  # Python warns about fork with threads

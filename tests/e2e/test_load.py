@@ -16,9 +16,9 @@ import pytest
 import bft.sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, make_patient, stop, wait_until
 from tests.e2e.test_dev import Author
-from tests.helpers import stockroom
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, make, make_patient, stop, wait_until
+from tests.helpers.services import stockroom
 
 pytestmark = pytest.mark.e2e
 

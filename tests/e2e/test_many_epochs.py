@@ -6,7 +6,7 @@ import pytest
 
 import bft
 from bft.common.proofs.epochs import PROOFS_SENT_MAX
-from tests.e2e.harness import ProcessCluster
+from tests.helpers.processes.cluster import ProcessCluster
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from bft.common.proofs.epochs import Epochs, load_epochs
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from tests.e2e.harness import ProcessCluster, kill, load, read_back, stop, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, kill, load, read_back, stop, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 

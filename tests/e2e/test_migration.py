@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
 from tests.e2e.recovery import recovery_state
-from tests.e2e.shop import ShopCode, call, make_shop
+from tests.helpers.processes.cluster import ProcessCluster, kill, stop, wait_until
+from tests.helpers.processes.shop import ShopCode, call, make_shop
 
 pytestmark = pytest.mark.e2e
 

@@ -14,9 +14,9 @@ from bft.ops.progress import ignore
 from bft.ops.restore.backup import back_up_from_disks
 from bft.ops.trial.upgrade_trial import try_upgrade
 from bft.protocol.rules.versions import NEWEST, OLDEST
-from tests.e2e.harness import ProcessCluster, stop, wait_until
-from tests.e2e.shop import SERVICE, ShopCode, call, make_shop
 from tests.e2e.stand_in_host import use_a_stand_in_host
+from tests.helpers.processes.cluster import ProcessCluster, stop, wait_until
+from tests.helpers.processes.shop import SERVICE, ShopCode, call, make_shop
 from tests.helpers.releases import release_of
 
 pytestmark = pytest.mark.e2e

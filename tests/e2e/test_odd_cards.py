@@ -11,7 +11,7 @@ from bft.common.config.cards import Card, CardReplica
 from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft_crypto.key_files import open_key
 from bft_crypto.keys import PrivateKey
-from tests.e2e.harness import ProcessCluster, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

@@ -23,7 +23,7 @@ from bft.ops.running.processes import Processes
 from bft.ops.status.observation import observe
 from bft.protocol.rules.versions import NEWEST
 from bft.releases.inspection import inspect_release
-from tests.e2e.harness import (
+from tests.helpers.processes.cluster import (
     ProcessCluster,
     causes_of_view_changes,
     kill,
@@ -33,7 +33,7 @@ from tests.e2e.harness import (
     stop,
     wait_until,
 )
-from tests.e2e.till import SERVICE, SOURCE, beside_a_client
+from tests.helpers.processes.till import SERVICE, SOURCE, beside_a_client
 from tests.helpers.releases import code_digest
 
 pytestmark = pytest.mark.e2e

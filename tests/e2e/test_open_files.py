@@ -13,8 +13,8 @@ from bft import connect
 from bft.common.config import load_cluster
 from bft.errors import NoQuorum
 from bft.ops.status.observation import fetch_json
-from tests.e2e.harness import ENVIRONMENT, issue_granted, make, make_patient, stop, wait_until
-from tests.integration.fake_replicas import until
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.processes.cluster import ENVIRONMENT, issue_granted, make, make_patient, stop, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -7,7 +7,8 @@ import pytest
 import bft
 from bft.ops.machines import launcher
 from bft.storage import wal_segments as segments
-from tests.e2e.harness import ROOT, ProcessCluster, kill, set_protocol, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, kill, set_protocol, wait_until
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 WINDOW = 8

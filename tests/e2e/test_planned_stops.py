@@ -11,7 +11,7 @@ from bft.common.net.tcp import allow_open_files
 from bft.consensus.effects import ViewChangeCause
 from bft.errors import ExitCode
 from bft.ops.machines import launcher
-from tests.e2e.harness import (
+from tests.helpers.processes.cluster import (
     ProcessCluster,
     causes_of_view_changes,
     issue_granted,

@@ -11,8 +11,8 @@ from bft.ops.machines import launcher
 from bft.ops.machines.placement import Placement
 from bft.ops.status.observation import why_not_ready
 from bft.releases.kept import start_with
-from tests.e2e.harness import ProcessCluster, kill
-from tests.e2e.shop import DISCOUNT, DISCOUNTED, SERVICE, ShopCode, call
+from tests.helpers.processes.cluster import ProcessCluster, kill
+from tests.helpers.processes.shop import DISCOUNT, DISCOUNTED, SERVICE, ShopCode, call
 from tests.helpers.releases import release_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]

@@ -15,7 +15,8 @@ import pytest
 
 from bft.common.config import load_cluster
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT, ProcessCluster, kill, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, kill, wait_until
+from tests.helpers.repository import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("prometheus"), pytest.mark.timeout(300)]
 MONITORING = ROOT / "deploy" / "monitoring"

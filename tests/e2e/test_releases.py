@@ -24,8 +24,8 @@ from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
 from bft.storage.first_start import Marker
 from bft.storage.release_note import ReleaseNote
-from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
-from tests.e2e.shop import SERVICE, WINDOW, Found, ShopCode, call, make_shop
+from tests.helpers.processes.cluster import ProcessCluster, kill, set_protocol, stop, wait_until
+from tests.helpers.processes.shop import SERVICE, WINDOW, Found, ShopCode, call, make_shop
 from tests.helpers.releases import code_digest, release_of
 
 pytestmark = pytest.mark.e2e

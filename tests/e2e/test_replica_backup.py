@@ -20,8 +20,8 @@ from bft.ops.restore.backup import take_backup
 from bft.ops.running.readiness import NotReady, require_execution
 from bft.storage import data_copy
 from bft.storage.records import RecordType
-from tests.e2e.harness import (
-    ROOT,
+from tests.e2e.stand_in_host import use_a_stand_in_host
+from tests.helpers.processes.cluster import (
     ProcessCluster,
     causes_of_view_changes,
     kill,
@@ -31,8 +31,8 @@ from tests.e2e.harness import (
     stop,
     wait_until,
 )
-from tests.e2e.stand_in_host import use_a_stand_in_host
-from tests.unit.ops.reports import down, up
+from tests.helpers.repository import ROOT
+from tests.helpers.status.reports import down, up
 
 pytestmark = pytest.mark.e2e
 

@@ -13,10 +13,11 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from tests.e2e.each_member import blocks_of, by_each
-from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, set_protocol, stop, wait_until
-from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call
-from tests.e2e.transcript import Transcript
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, halt
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, set_protocol, stop, wait_until
+from tests.helpers.processes.shop import SERVICE, WINDOW, ShopCode, call
+from tests.helpers.processes.transcript import Transcript
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 

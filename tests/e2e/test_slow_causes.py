@@ -11,10 +11,10 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.diagnosis import diagnose
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.finding import Finding, Kind
-from tests.e2e.harness import wait_until
-from tests.e2e.shop import Found, ShopCode, call
-from tests.integration.harness import PATIENT, make_cluster, replica_config, running
-from tests.integration.proxy import proxy
+from tests.helpers.nodes.cluster import PATIENT, make_cluster, replica_config, running
+from tests.helpers.nodes.proxy import proxy
+from tests.helpers.processes.cluster import wait_until
+from tests.helpers.processes.shop import Found, ShopCode, call
 
 pytestmark = pytest.mark.e2e
 

@@ -26,8 +26,8 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.provisioning import PORTS_APART
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
-from tests.integration.proxy import Proxy, proxy
+from tests.helpers.nodes.proxy import Proxy, proxy
+from tests.helpers.processes.cluster import ProcessCluster, kill, stop, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bft import kv
-from tests.e2e.harness import ENVIRONMENT, make
+from tests.helpers.processes.cluster import ENVIRONMENT, make
 
 pytestmark = pytest.mark.e2e
 

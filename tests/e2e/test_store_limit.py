@@ -7,7 +7,7 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ProcessCluster, stop, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, stop, wait_until
 
 pytestmark = pytest.mark.e2e
 

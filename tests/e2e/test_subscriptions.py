@@ -8,7 +8,8 @@ import pytest
 
 import bft
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT, ProcessCluster, kill, stop
+from tests.helpers.processes.cluster import ProcessCluster, kill, stop
+from tests.helpers.repository import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -12,8 +12,8 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.ops.status.observation import observe
 from bft.protocol.rules.versions import NEWEST
-from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
-from tests.e2e.shop import SERVICE, ShopCode, call, make_shop
+from tests.helpers.processes.cluster import ProcessCluster, kill, set_protocol, stop, wait_until
+from tests.helpers.processes.shop import SERVICE, ShopCode, call, make_shop
 from tests.helpers.releases import code_digest, release_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]

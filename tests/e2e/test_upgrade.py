@@ -10,8 +10,8 @@ import pytest
 from bft.errors import ExitCode
 from bft.ops.machines import launcher
 from bft.protocol.rules.versions import NEWEST
-from tests.e2e.harness import ProcessCluster
-from tests.e2e.shop import SERVICE, FoundMembers, ShopCode, call
+from tests.helpers.processes.cluster import ProcessCluster
+from tests.helpers.processes.shop import SERVICE, FoundMembers, ShopCode, call
 from tests.helpers.releases import code_digest
 
 pytestmark = pytest.mark.e2e

@@ -9,7 +9,8 @@ import pytest
 
 from bft.errors import ExitCode
 from tests.e2e import planted
-from tests.e2e.harness import ENVIRONMENT, ROOT
+from tests.helpers.processes.cluster import ENVIRONMENT
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 FAULTS = [*planted.IN_CLIENT, *planted.IN_REPLICAS]

@@ -18,7 +18,8 @@ from typing import Any
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT, WEB_BIN, ProcessCluster, make, make_patient, stop, wait_until
+from tests.helpers.processes.cluster import WEB_BIN, ProcessCluster, make, make_patient, stop, wait_until
+from tests.helpers.repository import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.skipif(not WEB_BIN, reason="run `make test-web`")]
 

@@ -12,7 +12,7 @@ import pytest
 from bft import sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ProcessCluster, set_protocol, wait_until
+from tests.helpers.processes.cluster import ProcessCluster, set_protocol, wait_until
 
 WITNESS = os.environ.get("WITNESS", "")
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.skipif(not WITNESS, reason="run `make witness`")]

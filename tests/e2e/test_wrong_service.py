@@ -15,10 +15,20 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.machines import launcher
 from bft.ops.running import processes
 from bft.ops.status.observation import observe
-from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
-from tests.e2e.shop import DISCOUNT, DISCOUNTED, REFUND_LINE, REMIND_LINE, WINDOW, Found, FoundMembers, ShopCode, call
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, HALTED_AT, executed, halt
-from tests.unit.cli.dashboard import fetch, served
+from tests.helpers.processes.cluster import ProcessCluster, kill, set_protocol, wait_until
+from tests.helpers.processes.dashboard import fetch, served
+from tests.helpers.processes.shop import (
+    DISCOUNT,
+    DISCOUNTED,
+    REFUND_LINE,
+    REMIND_LINE,
+    WINDOW,
+    Found,
+    FoundMembers,
+    ShopCode,
+    call,
+)
 
 pytestmark = pytest.mark.e2e
 

@@ -1,8 +1,8 @@
 """Services that read the wrong clock, and a cluster that they halt."""
 
 import bft
-from tests.e2e.harness import ProcessCluster, wait_until
-from tests.e2e.shop import WINDOW
+from tests.helpers.processes.cluster import ProcessCluster, wait_until
+from tests.helpers.processes.shop import WINDOW
 
 BY_LOCAL_CLOCK = "self.refunded.put(ctx, item, library.time_ns())"
 BY_AGREED_CLOCK = "self.refunded.put(ctx, item, ctx.time_ns)"

@@ -23,9 +23,9 @@ from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
 from bft.releases.release import Release
 from bft_crypto.keys import PrivateKey
-from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
 from tests.golden.files import key_of
 from tests.golden.history import valid_since_2020
+from tests.helpers.processes.cluster import ProcessCluster, kill, stop, wait_until
 
 KEY_FILES = (  # in the order in which `bft cluster init` makes the keys
     *("ca/ca.key", "clients/default/client.key", "clients/admin/client.key", "administrator.key"),

@@ -9,11 +9,12 @@ from unittest.mock import patch
 
 import click
 
-from bft.cli import etcd, main
+from bft.cli import main
 from bft.cli.value_types import Duration, Time, Whole
 from bft.errors import BftError, ExitCode
-from tests.e2e.harness import redirected
 from tests.golden.promises import REQUIRED, Promises
+from tests.helpers.commands import all_commands
+from tests.helpers.processes.cluster import redirected
 
 # The default timeouts are not promised, and new clusters begin with the newest version of execution.
 _DEFAULT_MAY_CHANGE: Final = {"--timeout", "--grace", "--execution"}
@@ -29,19 +30,6 @@ _VALUES: Final = {
     click.File: "a file",
     Time: "a time",
 }
-
-
-def all_commands(name: str = "bft", command: click.Command = main.bft) -> Iterator[tuple[str, click.Command]]:
-    """The command and all commands below it, each with its full name, such as `bft kv put`."""
-    yield name, command
-    if name == "bft etcd":  # not a group: it dispatches this command itself
-        yield "bft etcd import", etcd.import_
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for word in sorted(command.list_commands(context)):
-            subcommand = command.get_command(context, word)
-            assert subcommand is not None
-            yield from all_commands(f"{name} {word}", subcommand)
 
 
 def commands() -> Promises:

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import ProcessCluster, stop
+from tests.helpers.processes.cluster import ProcessCluster, stop
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from bft.cli import main
 from bft.errors import ExitCode
-from tests.e2e.harness import redirected
 from tests.golden.promises import Promises
+from tests.helpers.processes.cluster import redirected
 
 _TYPES: Final = {bool: "boolean", int: "number", float: "number", str: "string", list: "list", dict: "object"}
 

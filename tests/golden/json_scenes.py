@@ -18,11 +18,11 @@ from bft.common.config.cluster import KEY_VALUE
 from bft.common.config.status import Counters, CountersByName, Refusals, ReportedStatus
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ProcessCluster, make, make_patient, stop, wait_until
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN
 from tests.golden.json_fields import Fields
 from tests.golden.promises import Promises
+from tests.helpers.processes.cluster import ProcessCluster, make, make_patient, stop, wait_until
 
 # The scenes start from the files of the first release, which never change.
 _KEY_VALUE: Final = GOLDEN / "0.3" / "key-value.tar.xz"

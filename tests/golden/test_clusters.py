@@ -15,10 +15,10 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.restore.restoring import Sources, restore_alone
 from bft.protocol.parameters import Parameters
 from bft.storage.recent_results import RecentResults
-from tests.e2e.harness import ProcessCluster
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN, RETIRED
 from tests.golden.promises import recorded_files
+from tests.helpers.processes.cluster import ProcessCluster
 
 pytestmark = pytest.mark.usefixtures("stopped_afterwards")
 

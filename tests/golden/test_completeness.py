@@ -22,9 +22,9 @@ from bft.protocol.values.marks import leaves_of
 from bft.protocol.values.scalars import SCALARS
 from bft.service import Index
 from tests.golden import interface
-from tests.golden.executions.depot.samples import SAMPLES
 from tests.golden.promises import unrecorded
 from tests.golden.usage import Usage, subjects_of_services, watch_histories
+from tests.helpers.services.depot.samples import SAMPLES
 
 ADVICE = "add a history that uses this to tests/golden/executions: see docs/internals/changing.md"
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.golden.executions.compare import RECORDINGS, RELEASE_OF_VERSION, difference
 from tests.golden.executions.pausing import resumed
-from tests.golden.executions.script import Script
+from tests.helpers.execution.script import Script
 
 # The oldest and the newest version differ in every rule, so `make test` leaves those in between to `make test-all`.
 OLDEST, *BETWEEN, NEWEST = RELEASE_OF_VERSION

@@ -18,8 +18,8 @@ from bft.state.system_records import SystemRecord
 from bft.storage.records import RecordType
 from tests.golden.examples import examples
 from tests.golden.files import GOLDEN, RELEASES, formats_in, newest
-from tests.unit.common.proofs.vectors import Vector
-from tests.unit.common.proofs.verifiers import by_page
+from tests.helpers.proofs.vectors import Vector
+from tests.helpers.proofs.verifiers import by_page
 
 pytestmark = pytest.mark.essential
 

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from docs import generated
-from tests.e2e.harness import ROOT
 from tests.golden import interface
-from tests.golden.commands import all_commands
 from tests.golden.files import RELEASES
 from tests.golden.json_scenes import VARYING_STATUS, commands_with_a_scene
 from tests.golden.promises import report, unrecorded
 from tests.golden.python_names import KV_NAMES
 from tests.golden.texts import REFUSAL_REASONS
+from tests.helpers.commands import all_commands
+from tests.helpers.repository import ROOT
 
 MARKS = {
     "json/key-value.txt": [pytest.mark.e2e],

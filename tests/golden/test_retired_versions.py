@@ -24,10 +24,10 @@ from bft.ops.machines import launcher
 from bft.state.blocks import Blocks
 from bft.storage.data_copy import copy_state
 from bft.storage.first_start import Marker
-from tests.e2e.harness import ProcessCluster, kill, make, wait_until
 from tests.golden.clusters import finding_service_in, unpack
 from tests.golden.files import GOLDEN, RETIRED
-from tests.upgrade.releases import BRIDGE_VERSION, NEW, old_release
+from tests.helpers.processes.cluster import ProcessCluster, kill, make, wait_until
+from tests.helpers.processes.old_releases import BRIDGE_VERSION, NEW, old_release
 
 pytestmark = pytest.mark.usefixtures("stopped_afterwards")
 

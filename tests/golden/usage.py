@@ -21,10 +21,17 @@ from bft.protocol.rules.prices import Prices
 from bft.protocol.rules.versions import NEWEST, Rules
 from bft.service import Service
 from tests.golden.executions.compare import RECORDINGS
-from tests.golden.files import GOLDEN
 from tests.golden.python_names import python_names
+from tests.helpers.repository import ROOT
 
-_EXECUTIONS = GOLDEN / "executions"
+_EXECUTIONS = ROOT / "tests/golden/executions"
+_SERVICES = ROOT / "tests/helpers/services"
+# The services that the histories execute, unless a history defines its own.
+_RECORDED_SERVICES = [
+    *_EXECUTIONS.glob("altered/*.py"),
+    *_SERVICES.glob("depot/[a-z]*.py"),
+    *[_SERVICES / name for name in ("deadlines/__init__.py", "office.py", "post.py", "yard.py")],
+]
 # These repeat another history, run in another process, or only provoke refusals.
 _NOT_WATCHED = ("work.txt", "depths/", "refusals.txt")
 
@@ -74,15 +81,16 @@ def _defaults(function: Any) -> dict[str, object]:
 
 
 def _run_histories() -> None:
-    for path in sorted(_EXECUTIONS.glob("*/[a-z]*.py")):  # declarations run when a service's module is imported
-        runpy.run_path(str(path), run_name=f"tests.golden.executions.{path.parent.name}.copy")
+    for path in sorted(_RECORDED_SERVICES):  # declarations run when a service's module is imported
+        package = ".".join(path.parent.relative_to(ROOT).parts)
+        runpy.run_path(str(path), run_name=f"{package}.copy")
     for name, recording in RECORDINGS.items():
         if not name.startswith(_NOT_WATCHED):
             list(recording.lines(NEWEST))
 
 
 def _words() -> Iterator[str]:
-    for path in _EXECUTIONS.rglob("*.py"):
+    for path in (*_EXECUTIONS.glob("*.py"), *_RECORDED_SERVICES, *ROOT.glob("tests/helpers/execution/*script.py")):
         source = path.read_text()
         yield from re.findall(r"\w+", source)
         yield from re.findall(r"\.\w+", source)

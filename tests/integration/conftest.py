@@ -1,15 +1,15 @@
 import sys
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
-from pathlib import Path
 
 import pytest
 import structlog
 
 from bft.storage.wal import FileWal
-from tests.integration.identity_provider import Issuer, running_issuer
+from tests.helpers.nodes.identity_provider import Issuer, running_issuer
+from tests.helpers.repository import ROOT
 
-EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"
+EXAMPLES = ROOT / "docs" / "examples"
 if str(EXAMPLES) not in sys.path:  # services of the worked examples, as their user would name them
     sys.path.insert(0, str(EXAMPLES))
 

@@ -14,9 +14,9 @@ from bft.gateways.listener import GatewayListener
 from bft.governance.policy import Policy
 from bft.governance.versions import Versions
 from bft.ops.free_addresses import free_base_port
-from tests.golden.executions.user_roles import POLICY
-from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
-from tests.integration.identity_provider import AUDIENCE, Issuer
+from tests.helpers.nodes.cluster import PATIENT, add_client, make_cluster, running_cluster
+from tests.helpers.nodes.identity_provider import AUDIENCE, Issuer
+from tests.helpers.services.office import POLICY
 
 MAPPING = RoleMapping.parse("groups", ["cn=finance,dc=north=pay:out", "staff=clerk", "staff=auditor"])
 OFFICE = "lent:Office"

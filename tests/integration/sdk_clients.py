@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import bft
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     running_cluster,
 )
 

@@ -8,8 +8,8 @@ from bft.errors import InvalidMessage
 from bft.kv import encode_put
 from bft.protocol.messages import Refusal
 from bft_crypto.certificates import Role
-from tests.integration.fake_replicas import until
-from tests.integration.harness import RawClient, add_client, identity_of, make_cluster, running_cluster
+from tests.helpers.nodes.cluster import RawClient, add_client, identity_of, make_cluster, running_cluster
+from tests.helpers.nodes.fake_replicas import until
 
 
 @pytest.fixture

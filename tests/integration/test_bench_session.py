@@ -1,7 +1,7 @@
 """The benchmark's session makes only the operations that the verdict counts."""
 
 from bft_bench.systems.pbft import SdkSession
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of
 
 

@@ -13,7 +13,7 @@ from bft.protocol.messages import Authenticated, Request
 from bft.sim.byzantine_clients import NAMES, ClientContext, parse
 from bft.sim.members import Members
 from bft_crypto.ca import CertificateAuthority
-from tests.integration.harness import PATIENT, RawClient, add_client, make_cluster, running_cluster
+from tests.helpers.nodes.cluster import PATIENT, RawClient, add_client, make_cluster, running_cluster
 
 STRIKES = 3
 

@@ -20,9 +20,9 @@ from bft.protocol.parameters import SECOND
 from bft.protocol.rules.versions import NEWEST
 from bft.replica.monitoring.spare_time import SpareTime
 from bft.replica.node import Node
-from bft.service import Context, Service, Table, operation
-from tests.integration.fake_replicas import until
-from tests.integration.harness import KEY_VALUE, PATIENT, make_cluster, running_cluster
+from tests.helpers.nodes.cluster import KEY_VALUE, PATIENT, make_cluster, running_cluster
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.services.counter import Counter
 
 pytestmark = pytest.mark.essential
 
@@ -30,14 +30,6 @@ RECORDED = {"lone put": 7490, "put in a bundle": 175, "typed call in a bundle": 
 BUNDLE = 100
 _SLOWDOWN = 100  # slows the clocks, so that a slow machine does not end turns early, fire timers or split a bundle
 _PACKAGES = (*bft.__path__, *bft_crypto.__path__)
-
-
-class Counter(Service):
-    totals = Table[str, int]()
-
-    @operation
-    def add(self, ctx: Context, name: str) -> None:
-        self.totals.put(ctx, name, self.totals.get(ctx, name, 0) + 1)
 
 
 async def fewest_calls(act: Callable[[], Awaitable[object]], nodes: Sequence[Node]) -> int:

@@ -12,9 +12,9 @@ from bft.ops.dashboard.figures import Figures
 from bft.ops.descriptions.commands import identifier
 from bft.replica.node import Node
 from bft_crypto.keys import PrivateKey
-from tests.integration.fake_replicas import until
-from tests.integration.harness import home_of, make_cluster, running_cluster
-from tests.unit.ops.reports import up
+from tests.helpers.nodes.cluster import home_of, make_cluster, running_cluster
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.status.reports import up
 
 
 def shown(nodes: Sequence[Node]) -> dict[str, Any]:

@@ -19,10 +19,10 @@ from bft.client import Client
 from bft.client.admin import Admin
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft_crypto.keys import PrivateKey
-from tests.integration.harness import PATIENT, add_client, make_cluster
+from tests.helpers.nodes.cluster import PATIENT, add_client, make_cluster
+from tests.helpers.repository import ROOT
 from tests.integration.sdk_clients import cluster_on_a_thread
 
-ROOT = Path(__file__).parents[2]
 START = (ROOT / "docs" / "start.md").read_text()
 
 

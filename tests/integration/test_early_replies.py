@@ -9,8 +9,8 @@ from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.kv import KVService
 from bft.gateways.etcd.messages import RangeRequest
 from bft.protocol.messages import Authenticated, Commit
-from tests.integration.fake_replicas import until
-from tests.integration.harness import PATIENT, make_cluster, replica_config, running, until_all_executed
+from tests.helpers.nodes.cluster import PATIENT, make_cluster, replica_config, running, until_all_executed
+from tests.helpers.nodes.fake_replicas import until
 
 
 class Commits:

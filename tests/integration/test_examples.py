@@ -13,7 +13,7 @@ import two_phase_commit as tpc
 
 import bft
 from bft.common.config import ClusterConfig
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 
 pytestmark = pytest.mark.e2e
 

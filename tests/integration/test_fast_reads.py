@@ -26,11 +26,9 @@ from bft.sim.linearizability.history import (
     RecordedCall,
 )
 from bft.state.tree_keys import application_key
-from tests.helpers.altered_reads import AlteredReads
-from tests.helpers.recorder import Recorder
-from tests.helpers.restored import snapshot_of
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.execution.altered_reads import AlteredReads
+from tests.helpers.execution.restored import snapshot_of
+from tests.helpers.nodes.cluster import (
     PATIENT,
     add_client,
     make_cluster,
@@ -39,6 +37,8 @@ from tests.integration.harness import (
     running_cluster,
     until_all_executed,
 )
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.recorder import Recorder
 
 KEYS = [b"a", b"b"]
 

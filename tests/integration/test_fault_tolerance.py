@@ -18,9 +18,9 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.status.health import Verdict, judge
 from bft.protocol.parameters import SECOND
 from bft.replica.node import Node
-from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running
-from tests.unit.ops.reports import down, up
+from tests.helpers.nodes.cluster import make_cluster, replica_config, running
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.status.reports import down, up
 
 
 class SkewedClock:

@@ -13,8 +13,8 @@ from bft.errors import ExitCode
 from bft.governance.versions import Versions
 from bft.ops.founding.certificates import CertificateRegistry
 from bft_crypto import ca
-from tests.integration.harness import add_client, make_cluster, running_cluster
-from tests.integration.revocation_lists import sign
+from tests.helpers.nodes.cluster import add_client, make_cluster, running_cluster
+from tests.helpers.nodes.revocation_lists import sign
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,7 @@ import bft
 from bft.common.proofs.receipt import Receipt
 from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of
 
 

@@ -13,7 +13,7 @@ from bft.common.net.connection import TlsConnection
 from bft.errors import ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status import observation
-from tests.integration.harness import identity_of, make_cluster, running_cluster
+from tests.helpers.nodes.cluster import identity_of, make_cluster, running_cluster
 
 
 async def test_an_administrator_can_read_the_status_over_the_client_port(tmp_path):

@@ -12,7 +12,7 @@ from bft.cli import main
 from bft.client.store import paging
 from bft.errors import ExitCode, NoQuorum
 from bft.kv import reads, table
-from tests.integration.harness import add_client, make_cluster
+from tests.helpers.nodes.cluster import add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 

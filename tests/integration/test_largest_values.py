@@ -7,8 +7,8 @@ from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.results import Ok, decode_result
 from bft.service import StateMachine
-from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running
+from tests.helpers.nodes.cluster import make_cluster, replica_config, running
+from tests.helpers.nodes.fake_replicas import until
 from tests.integration.sdk_clients import client_of
 from tests.integration.watching import take
 

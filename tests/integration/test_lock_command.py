@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import WAITING
-from tests.integration.harness import add_client, make_cluster
+from tests.helpers.nodes.cluster import add_client, make_cluster
+from tests.helpers.processes.cluster import WAITING
+from tests.helpers.repository import ROOT
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 pytestmark = pytest.mark.e2e
 
-ROOT = Path(__file__).parents[2]
 SLEEPER = "sleep 100 & echo $!; wait"
 
 

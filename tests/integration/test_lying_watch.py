@@ -15,8 +15,8 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.results import Ok, decode_result, encode_error, encode_ok
 from bft.protocol.contract.store_hooks import PollResult
 from bft.service import StateMachine
-from tests.helpers.altered_reads import AlteredReads
-from tests.integration.harness import make_cluster, replica_config, running
+from tests.helpers.execution.altered_reads import AlteredReads
+from tests.helpers.nodes.cluster import make_cluster, replica_config, running
 from tests.integration.sdk_clients import client_of
 
 WRITES = 15

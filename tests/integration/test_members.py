@@ -27,10 +27,10 @@ from bft.protocol.messagepack import pack
 from bft.replica.node import Node
 from bft.replica.run import serve
 from bft_crypto.ca import CertificateAuthority
+from tests.helpers.nodes.cluster import add_client, decide, give_new_key, identity_of, make_cluster, replica_config
+from tests.helpers.nodes.fake_replicas import FakeReplicas, until
+from tests.helpers.proofs.epochs import FOUR, ClusterWithKeys
 from tests.integration.epoch_ending import restarted
-from tests.integration.fake_replicas import FakeReplicas, until
-from tests.integration.harness import add_client, decide, give_new_key, identity_of, make_cluster, replica_config
-from tests.unit.common.proofs.epochs import FOUR, ClusterWithKeys
 
 
 class Rotated:

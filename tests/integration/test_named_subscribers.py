@@ -15,8 +15,8 @@ from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import ignore
 from bft.protocol.contract.events import ACCEPTS_USERS
 from bft.replica.rounds.receipts import Receipts
-from tests.golden.executions.subscribers import Post
 from tests.helpers.releases import command_for, release_of
+from tests.helpers.services.post import Post
 from tests.integration.portals import MAPPING, gateway, portal
 
 REMEDY = "naming a user requires version 4 of execution, so run `bft cluster upgrade`"

@@ -31,9 +31,9 @@ from bft.replica.run import serve
 from bft.storage.first_start import LOST
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER
-from tests.integration.epoch_ending import ending, restarted
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.execution.consortium import FOUR
+from tests.helpers.execution.snapshots import before_each_commit
+from tests.helpers.nodes.cluster import (
     PATIENT,
     Filtered,
     decide,
@@ -42,9 +42,9 @@ from tests.integration.harness import (
     running,
     until_all_executed,
 )
+from tests.helpers.nodes.fake_replicas import until
+from tests.integration.epoch_ending import ending, restarted
 from tests.integration.test_members import serving
-from tests.unit.governance.consortium import FOUR
-from tests.unit.storage.snapshots import before_each_commit
 
 
 def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:

@@ -15,8 +15,7 @@ from bft.errors import StorageFailure
 from bft.kv import decode_get, encode_get, encode_put
 from bft.replica.node import Node
 from bft.storage.directory import Recovered
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     PATIENT,
     RawClient,
     make_cluster,
@@ -24,6 +23,7 @@ from tests.integration.harness import (
     running,
     running_cluster,
 )
+from tests.helpers.nodes.fake_replicas import until
 
 
 def value_of(result: bytes) -> bytes | None:

@@ -9,9 +9,9 @@ import bft
 from bft import kv
 from bft.client.typed.other_service import explained
 from bft.errors import ExitCode
-from tests.e2e.harness import ProcessCluster
-from tests.helpers.registry import Registry
-from tests.integration.harness import add_client, make_cluster
+from tests.helpers.nodes.cluster import add_client, make_cluster
+from tests.helpers.processes.cluster import ProcessCluster
+from tests.helpers.services.registry import Registry
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 TYPED = "lent:Registry"

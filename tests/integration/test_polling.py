@@ -26,7 +26,7 @@ from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.replica.monitoring.server import MonitoringServer
 from bft.replica.node import Node
-from tests.integration.harness import PATIENT, identity_of, make_cluster, running_cluster, until_all_executed
+from tests.helpers.nodes.cluster import PATIENT, identity_of, make_cluster, running_cluster, until_all_executed
 
 OURS = str(Path(bft.__file__).parent)
 

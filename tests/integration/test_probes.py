@@ -11,8 +11,8 @@ from bft.common.config import Address
 from bft.gateways import probes
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import _fetch_body, why_not_ready
-from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, replica_config, running, running_cluster
+from tests.helpers.nodes.fake_replicas import until
 
 
 async def test_a_replica_is_unready_while_a_peer_dials_its_old_address(tmp_path):

@@ -18,17 +18,17 @@ from bft.common.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.kv import encode_put
 from bft.protocol.rules.versions import NEWEST
-from tests.integration.harness import PATIENT, RawClient, make_cluster
+from tests.helpers.nodes.cluster import PATIENT, RawClient, make_cluster
+from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
 
-REPOSITORY = Path(__file__).parents[2]
 TIMEOUT_S = 30
 
 
 def launch(directory: Path, replica: int) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "bft.replica", str(directory / f"replica-{replica}")]
-    return subprocess.Popen(command, cwd=REPOSITORY, stderr=subprocess.PIPE, text=True)
+    return subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True)
 
 
 def get(cluster: ClusterConfig, replica: int, path: str) -> str:
@@ -185,10 +185,10 @@ async def test_garbage_on_every_port_leaves_the_cluster_unharmed(tmp_path):
 def test_an_unwritable_log_affects_neither_serving_nor_the_exit_code(tmp_path):
     cluster = make_cluster(tmp_path)
     command = [sys.executable, "-m", "bft.replica", str(tmp_path / "replica-0")]
-    with Path("/dev/full").open("w") as full, subprocess.Popen(command, cwd=REPOSITORY, stderr=full) as process:
+    with Path("/dev/full").open("w") as full, subprocess.Popen(command, cwd=ROOT, stderr=full) as process:
         try:
             asyncio.run(until_connected(cluster, [0]))
-            assert subprocess.call(command, cwd=REPOSITORY, stderr=full, timeout=TIMEOUT_S) == ExitCode.ENVIRONMENT
+            assert subprocess.call(command, cwd=ROOT, stderr=full, timeout=TIMEOUT_S) == ExitCode.ENVIRONMENT
             process.terminate()
             assert process.wait(TIMEOUT_S) == ExitCode.OK
         finally:

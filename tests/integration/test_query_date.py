@@ -11,8 +11,8 @@ import bft
 from bft.cli import main
 from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
-from tests.helpers.almanac import Almanac
-from tests.integration.harness import add_client, make_cluster
+from tests.helpers.nodes.cluster import add_client, make_cluster
+from tests.helpers.services.almanac import Almanac
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 

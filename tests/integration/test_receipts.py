@@ -18,7 +18,15 @@ from bft.consensus import effects as fx
 from bft.errors import ExitCode
 from bft.protocol.contract.results import Ok
 from bft.protocol.messages import Reply
-from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
+from tests.helpers.nodes.cluster import (
+    EffectsFilter,
+    add_client,
+    make_cluster,
+    replica_config,
+    running,
+    running_cluster,
+)
+from tests.helpers.repository import ROOT
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 
@@ -84,7 +92,7 @@ async def test_bad_signatures_from_one_replica_do_not_prevent_a_receipt(tmp_path
 
 
 async def test_the_example_of_the_documentation_runs_as_printed(tmp_path):
-    document = (Path(__file__).parents[2] / "docs" / "coding" / "receipts.md").read_text()
+    document = (ROOT / "docs" / "coding" / "receipts.md").read_text()
     (tmp_path / "example.py").write_text(document.split("```python\n")[1].split("```")[0])
     (tmp_path / "mycluster").mkdir()
     make_cluster(tmp_path / "mycluster", durability="memory")

@@ -16,8 +16,8 @@ from bft.errors import ExitCode
 from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
 from bft.protocol.parameters import MS, SECOND
-from tests.helpers.registry import Item, Registry
-from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
+from tests.helpers.nodes.cluster import PATIENT, add_client, make_cluster, running_cluster
+from tests.helpers.services.registry import Item, Registry
 from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
 SMALL: dict[str, Any] = {"checkpoint_interval": 8, "window": 16, **PATIENT}

@@ -14,7 +14,7 @@ from bft.ops.status.health import cluster_status
 from bft.ops.status.observation import open_present
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
-from tests.integration.harness import add_client, make_cluster, running_cluster, until_all_executed
+from tests.helpers.nodes.cluster import add_client, make_cluster, running_cluster, until_all_executed
 
 
 def status_from_afar(directory: Path, identity: Path) -> bool:

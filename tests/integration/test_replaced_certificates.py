@@ -24,8 +24,8 @@ from bft.replica.node import Node
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate
 from bft_crypto.keys import PrivateKey
-from tests.integration.fake_replicas import until
-from tests.integration.harness import close_clients, make_cluster, replica_config, running, running_cluster
+from tests.helpers.nodes.cluster import close_clients, make_cluster, replica_config, running, running_cluster
+from tests.helpers.nodes.fake_replicas import until
 
 POLL_S = 0.01
 

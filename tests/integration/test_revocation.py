@@ -15,8 +15,7 @@ from bft.kv import encode_get
 from bft.ops.status import observation
 from bft.storage.backup import open_certificate
 from bft_crypto.cutoffs import decode_cutoff
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     RawClient,
     add_client,
     identity_of,
@@ -26,7 +25,8 @@ from tests.integration.harness import (
     running_cluster,
     until_all_executed,
 )
-from tests.integration.revocation_lists import sign
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.nodes.revocation_lists import sign
 
 
 def revoked_at(node) -> int:

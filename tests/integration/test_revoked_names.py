@@ -13,7 +13,7 @@ from bft.errors import ExitCode
 from bft.governance.versions import Versions
 from bft.protocol.rules.versions import NEWEST
 from bft_crypto import ca
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 from tests.integration.test_full_revocation_list import is_admitted, run
 
 

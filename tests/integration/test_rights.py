@@ -15,7 +15,7 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.status.observation import _fetch_body, observe
 from bft.replica.monitoring.server import MonitoringServer
 from bft.storage.backup import open_certificate
-from tests.integration.harness import add_client, identity_of, make_cluster, running_cluster, until_all_executed
+from tests.helpers.nodes.cluster import add_client, identity_of, make_cluster, running_cluster, until_all_executed
 
 POLICY = """
 access_control = true

@@ -15,9 +15,9 @@ from bft.ops.governance.approvals import Administrator
 from bft.replica.identity import OwnIdentity
 from bft.replica.local_releases import LocalReleases
 from bft.replica.non_member import NonMember
-from tests.integration.fake_replicas import until
-from tests.integration.harness import give_new_key, make_cluster, replica_config, replica_identity, running_cluster
-from tests.unit.governance.consortium import FOUR
+from tests.helpers.execution.consortium import FOUR
+from tests.helpers.nodes.cluster import give_new_key, make_cluster, replica_config, replica_identity, running_cluster
+from tests.helpers.nodes.fake_replicas import until
 
 
 async def test_a_member_cannot_block_its_removal_by_withdrawing_its_own_proposal(tmp_path, monkeypatch):

@@ -7,7 +7,7 @@ import bft
 from bft.client import ClientSettings
 from bft.consensus.events import ClientRequest
 from bft.protocol.messages import RequestKind
-from tests.integration.harness import PATIENT, make_cluster, replica_config, running
+from tests.helpers.nodes.cluster import PATIENT, make_cluster, replica_config, running
 
 
 def reorder(node, swapped: list[tuple[int, int]]) -> None:

@@ -11,8 +11,8 @@ import pytest
 from bft.client import Client
 from bft.client.identity import ClientIdentity
 from bft.kv import encode_put
-from tests.integration.fake_replicas import FakeReplicas, until
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
+from tests.helpers.nodes.fake_replicas import FakeReplicas, until
 from tests.integration.sdk_clients import client_of
 
 

@@ -5,7 +5,7 @@ from copy import deepcopy
 import pytest
 
 import bft
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of
 
 

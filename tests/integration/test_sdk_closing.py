@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 import bft.sync
-from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
+from tests.helpers.nodes.fake_replicas import until
 from tests.integration.sdk_clients import client_of
 
 SESSIONS = 8

@@ -10,7 +10,8 @@ from bft.client import ClientSettings, RetryPolicy
 from bft.common.codec import ProofAnswer, Replies, encode_frame
 from bft.errors import EnvironmentFailure
 from bft.protocol.messages import Outcome
-from tests.integration.fake_replicas import (
+from tests.helpers.nodes.cluster import assert_no_quorum, give_new_key, make_cluster, make_member, replica_identity
+from tests.helpers.nodes.fake_replicas import (
     SESSION,
     Answer,
     FakeReplicas,
@@ -23,8 +24,7 @@ from tests.integration.fake_replicas import (
     silent,
     until,
 )
-from tests.integration.harness import assert_no_quorum, give_new_key, make_cluster, make_member, replica_identity
-from tests.integration.rude_server import rude_server
+from tests.helpers.nodes.rude_server import rude_server
 
 LATE_RETRY = RetryPolicy(first_s=20, ceiling_s=20)  # longer than any stall of the machine
 

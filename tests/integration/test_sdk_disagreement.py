@@ -1,22 +1,10 @@
 """Each way of asking a nondeterministic service reports the disagreement instead of timing out."""
 
-import os
-
 import pytest
 
 import bft
-from bft.service import Context, ReadContext, StateMachine
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of
-
-
-class Dice(StateMachine):
-    def apply(self, ctx: Context, operation: bytes) -> bytes:
-        ctx.emit(b"thrown", os.urandom(16))
-        return os.urandom(16)
-
-    def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        return os.urandom(16)
 
 
 async def test_queries_writes_and_subscriptions_point_to_the_doctor(tmp_path):

@@ -11,7 +11,7 @@ import pytest
 import bft
 from bft.kv import encode_lease_revoke
 from bft.sync import SyncClient
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
 

@@ -17,8 +17,7 @@ from bft.consensus import effects as fx
 from bft.consensus.liveness.pending_requests import PendingRequests
 from bft.protocol.rejections import Rejection
 from bft.replica.rounds import connections
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     PATIENT,
     EffectsFilter,
     add_client,
@@ -28,6 +27,7 @@ from tests.integration.harness import (
     running,
     running_cluster,
 )
+from tests.helpers.nodes.fake_replicas import until
 from tests.integration.sdk_clients import QUICK, client_of, cluster_on_a_thread
 
 

@@ -8,7 +8,7 @@ from unittest.mock import call
 import pytest
 
 import bft
-from tests.integration.harness import PATIENT, add_client, make_cluster
+from tests.helpers.nodes.cluster import PATIENT, add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 KEYS = [b"a", b"job/1", b"job/2", b"z", b"\xff\xff"]

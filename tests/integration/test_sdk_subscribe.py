@@ -13,8 +13,8 @@ from bft.protocol.contract.events import EventPage, Subscription, encode_answer
 from bft.protocol.contract.results import encode_ok
 from bft.protocol.contract.store_hooks import PollResult
 from bft.service import Offset, ServiceEvent
-from tests.helpers.altered_reads import AlteredReads
-from tests.integration.harness import make_cluster, replica_config, running, running_cluster
+from tests.helpers.execution.altered_reads import AlteredReads
+from tests.helpers.nodes.cluster import make_cluster, replica_config, running, running_cluster
 from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
 SERVICE = "lent:Emitter"

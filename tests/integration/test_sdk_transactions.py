@@ -9,7 +9,7 @@ import bft
 from bft.client.store import paging
 from bft.governance.versions import Versions
 from bft.protocol.rules.versions import NEWEST, OLDEST
-from tests.integration.harness import PATIENT, add_client, make_cluster
+from tests.helpers.nodes.cluster import PATIENT, add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 KEYS = [b"job/%04d" % number for number in range(2250)]

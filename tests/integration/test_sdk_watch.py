@@ -12,8 +12,7 @@ from bft.client import ClientSettings, _watch
 from bft.client._replica_connection import ReplicaConnection
 from bft.client._retry import Backoff
 from bft.replica.rounds import accounts
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     close_clients,
     make_cluster,
     replica_config,
@@ -21,6 +20,7 @@ from tests.integration.harness import (
     running_cluster,
     until_all_executed,
 )
+from tests.helpers.nodes.fake_replicas import until
 from tests.integration.sdk_clients import QUICK, client_of, cluster_on_a_thread
 from tests.integration.watching import take
 

@@ -12,9 +12,9 @@ from bft.replica.node import Node
 from bft.state.blocks import StateDamage
 from bft.state.tree_keys import application_key
 from bft.storage.snapshot import report_damage
-from tests.integration.fake_replicas import until
-from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
-from tests.unit.storage.snapshots import flip_last_byte_of
+from tests.helpers.execution.snapshots import flip_last_byte_of
+from tests.helpers.nodes.cluster import RawClient, make_cluster, replica_config, running, running_cluster
+from tests.helpers.nodes.fake_replicas import until
 
 TIMEOUT_S = 30
 INTERVAL = 4

@@ -15,9 +15,9 @@ from bft.common.codec import Inspect
 from bft.common.config import Address, load_cluster
 from bft.common.net import connection
 from bft.replica.node import Node
-from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running
-from tests.integration.proxy import Proxy, proxy
+from tests.helpers.nodes.cluster import make_cluster, replica_config, running
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.nodes.proxy import Proxy, proxy
 
 TICK_S = 0.03
 LONG_S = 3 * connection.SILENT_TICKS_MAX * TICK_S

@@ -18,7 +18,7 @@ from bft.common.config import Address, ClusterConfig
 from bft.common.net import resolver
 from bft.ops.status.observation import fetch_json
 from bft.storage.backup import open_certificate
-from tests.integration.harness import make_cluster, running_cluster
+from tests.helpers.nodes.cluster import make_cluster, running_cluster
 
 SLOW = Address("slow.invalid", 1)
 

@@ -13,8 +13,8 @@ from bft.client.admin import _state_reader as state_reader
 from bft.errors import NoQuorum
 from bft.kv import encode_put
 from bft.storage.backup import open_certificate
-from tests.integration.fake_replicas import until
-from tests.integration.harness import RawClient, identity_of, make_cluster, running_cluster
+from tests.helpers.nodes.cluster import RawClient, identity_of, make_cluster, running_cluster
+from tests.helpers.nodes.fake_replicas import until
 
 
 async def filled(tmp_path, cluster, nodes):

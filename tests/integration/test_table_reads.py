@@ -17,11 +17,11 @@ from bft.gateways.listener import GatewayListener
 from bft.governance.policy import Policy
 from bft.governance.versions import Versions
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ProcessCluster, stop
-from tests.golden.executions.table_reads import POLICY, SCALARS, Yard
+from tests.helpers.nodes.cluster import PATIENT, add_client, make_cluster, running_cluster
+from tests.helpers.nodes.identity_provider import AUDIENCE
+from tests.helpers.processes.cluster import ProcessCluster, stop
 from tests.helpers.releases import LENDING_FOLDER
-from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
-from tests.integration.identity_provider import AUDIENCE
+from tests.helpers.services.yard import POLICY, SCALARS, Yard
 
 pytestmark = pytest.mark.e2e
 

@@ -15,8 +15,8 @@ from bft.common.proofs.receipt import Receipt
 from bft.errors import ExitCode
 from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
-from tests.helpers.registry import Circle, Item, Registry
-from tests.integration.harness import add_client, make_cluster
+from tests.helpers.nodes.cluster import add_client, make_cluster
+from tests.helpers.services.registry import Circle, Item, Registry
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 

@@ -20,9 +20,7 @@ from bft.protocol.rejections import Rejection
 from bft.replica.node import Node
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
-from tests.integration.epoch_ending import ending, restarted
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     RawClient,
     add_client,
     decide,
@@ -32,7 +30,9 @@ from tests.integration.harness import (
     running,
     running_cluster,
 )
-from tests.integration.revocation_lists import sign
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.nodes.revocation_lists import sign
+from tests.integration.epoch_ending import ending, restarted
 
 UNKNOWN = Rejection.ADMISSION_UNKNOWN
 

@@ -8,7 +8,7 @@ import bft
 from bft.client.typed.interface import interface_of
 from bft.gateways.http.roles import RoleMapping
 from bft.governance.policy import Policy
-from tests.golden.executions.user_roles import POLICY, Office
+from tests.helpers.services.office import POLICY, Office
 from tests.integration.portals import MAPPING, gateway, portal
 
 FINANCE = ["staff", "cn=finance,dc=north"]

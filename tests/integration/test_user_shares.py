@@ -19,9 +19,9 @@ from bft.gateways.http.users import Provider, TokenVerifier
 from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft.ops.free_addresses import free_base_port
-from tests.campaigns.attacks.gateway import make_notes_cluster
-from tests.integration.fake_replicas import until
-from tests.integration.identity_provider import AUDIENCE, Issuer, running_issuer
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.nodes.identity_provider import AUDIENCE, Issuer, running_issuer
+from tests.helpers.nodes.notes_cluster import make_notes_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 SMALL = b'{"text":"x"}'

@@ -21,9 +21,9 @@ from bft.cli.main import bft
 from bft.common.config import cluster, replica, settings
 from bft.kv import KeyValue
 from bft.protocol.rules.limits import TIMEOUTS
-from tests.unit.replica.exported_metrics import all_names
+from tests.helpers.repository import ROOT
+from tests.helpers.status.exported_metrics import all_names
 
-ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
 CELL_WORDS_MAX = 60

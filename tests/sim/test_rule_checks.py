@@ -4,7 +4,6 @@ import re
 import sys
 import traceback
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -50,12 +49,13 @@ from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.scheduler import SECOND
 from bft.sim.search.shrinking import attempt
 from bft.sim.signatures.symbolic import unwrapped
+from tests.helpers.repository import ROOT
 from tests.sim.calm_runs import calm
 
 pytestmark = pytest.mark.sim
 
 CHECKS = {name for group in Rules.__subclasses__() for name in vars(group) if name.startswith("check_")}
-MANUAL = Path(__file__).parents[2] / "docs/internals/testing.md"
+MANUAL = ROOT / "docs/internals/testing.md"
 
 Bug = tuple[type, str, Any]  # an attribute of a class, and its replacement
 

@@ -10,7 +10,7 @@ from bft.consensus.effects import Executed
 from bft.sim.options import LONG_TERMS
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.stage import Stage
 
 pytestmark = pytest.mark.sim
 

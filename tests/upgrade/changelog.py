@@ -11,12 +11,13 @@ from typing import Final
 
 from bft.common.config import load_cluster
 from bft.protocol.rules.versions import NEWEST
-from tests.e2e.harness import ENVIRONMENT, wait_until
-from tests.e2e.transcript import Transcript
-from tests.golden.executions import depot
+from tests.helpers.processes.cluster import ENVIRONMENT, wait_until
+from tests.helpers.processes.old_releases import NEW, SWITCHED_EXECUTION, Release, set_execution, unpack_old_sources
+from tests.helpers.processes.transcript import Transcript
+from tests.helpers.repository import ROOT
+from tests.helpers.services import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import Status, status_at
-from tests.upgrade.releases import NEW, ROOT, SWITCHED_EXECUTION, Release, set_execution, unpack_old_sources
 from tests.upgrade.workloads import Workload
 
 _PAGE: Final = ROOT / "docs" / "CHANGELOG.md"

@@ -11,12 +11,13 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.sim.linearizability.checks import check
 from bft.sim.linearizability.history import GetAction, PutAction, RecordedCall
-from tests.e2e.harness import wait_until
-from tests.upgrade.releases import PROGRAMS, Release
+from tests.helpers.processes.cluster import wait_until
+from tests.helpers.processes.old_releases import Release
 from tests.upgrade.workloads import Workload
 
 Record = dict[str, Any]  # a line that programs/clients.py wrote
 
+PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases run these
 _STOP_MAX_S: Final = 150
 
 

@@ -16,9 +16,9 @@ from bft.common.config import Address, load_cluster
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from tests.e2e.harness import ProcessCluster, kill
+from tests.helpers.processes.cluster import ProcessCluster, kill
+from tests.helpers.processes.old_releases import Release
 from tests.upgrade.load import Load
-from tests.upgrade.releases import Release
 
 Status = dict[str, Any]
 

@@ -12,11 +12,11 @@ from bft.common.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from bft.protocol.rules.versions import NEWEST
-from tests.e2e.harness import ProcessCluster, set_protocol, stop
-from tests.golden.executions import depot
-from tests.upgrade.load import Load
+from tests.helpers.processes.cluster import ProcessCluster, set_protocol, stop
+from tests.helpers.processes.old_releases import NEW, OLD_EXECUTION, Release, set_execution
+from tests.helpers.services import depot
+from tests.upgrade.load import PROGRAMS, Load
 from tests.upgrade.mixed_cluster import PATIENT, REPLICAS, MixedCluster, status_at
-from tests.upgrade.releases import NEW, OLD_EXECUTION, PROGRAMS, Release, set_execution
 from tests.upgrade.workloads import TYPED, Workload
 
 _VIEW_CHANGES_MAX: Final = 8

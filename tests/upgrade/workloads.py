@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from tests.upgrade.releases import OLD_EXECUTION
+from tests.helpers.processes.old_releases import OLD_EXECUTION
 
 
 class ExpectedRefusal(NamedTuple):

@@ -21,7 +21,7 @@ from bft.common.config.replica import load_replica
 from bft.protocol.messages import FetchState
 from bft.replica.identity import OwnIdentity
 from bft.state.transfer import TOP
-from tests.campaigns.attacks.records import RawTls, connect
+from tests.helpers.nodes.raw_tls import RawTls, connect
 
 FRAME_BYTES: Final = 1_600_000
 AGAIN_S: Final = 0.5

@@ -15,14 +15,13 @@ from typing import Final, NamedTuple
 import aiohttp
 
 from bft.gateways.limits import OWN_BYTES
-from bft.governance.policy import Policy
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
-from bft.service import ACT_FOR_USERS
-from tests.e2e.harness import ENVIRONMENT, ROOT
+from tests.helpers.nodes.identity_provider import AUDIENCE, Issuer, running_issuer
+from tests.helpers.nodes.notes_cluster import make_notes_cluster
+from tests.helpers.processes.cluster import ENVIRONMENT
 from tests.helpers.releases import LENDING_FOLDER
-from tests.integration.harness import PATIENT, add_client, make_cluster
-from tests.integration.identity_provider import AUDIENCE, Issuer, running_issuer
+from tests.helpers.repository import ROOT
 
 NAME: Final = "gateway"
 CONNECTIONS: Final = 600  # more than a client's limit on concurrent calls
@@ -78,14 +77,6 @@ class Wave:
     def failures(self) -> list[str]:
         failed = {"victim": set(self.victim) != {200}, "peak": self.peak_mib > BOUND_MIB}
         return [f"{what} ({self.name})" for what, has_failed in failed.items() if has_failed]
-
-
-def make_notes_cluster(directory: Path) -> None:
-    """Create a cluster whose client `portal` may act for users."""
-    policy = Policy([("access-control",), ("role", ACT_FOR_USERS), ("grant", "portal", ACT_FOR_USERS)])
-    service = "lent:Notes"
-    make_cluster(directory, service=service, policy=policy, **PATIENT)
-    add_client(directory, "portal")
 
 
 @contextmanager

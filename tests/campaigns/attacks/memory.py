@@ -46,7 +46,7 @@ from bft.replica.memory import memory_bytes
 from bft.replica.run import run
 from bft_crypto.keys import PrivateKey
 from tests.campaigns.attacks.hostile import UNKNOWN_SESSION, Connection
-from tests.e2e.harness import ROOT
+from tests.helpers.repository import ROOT
 
 VICTIM: Final = 1
 PEERS: Final = (0, 2, 3)

@@ -26,8 +26,9 @@ from bft.replica.memory import memory_bytes
 from bft_crypto.certificates import Role
 from tests.campaigns.attacks.neighbours import VALUE, WAIT_MAX_S, keys_of
 from tests.campaigns.attacks.table import ATTACKS, VICTIM
-from tests.e2e.harness import ENVIRONMENT, ROOT
-from tests.integration.harness import add_client
+from tests.helpers.nodes.cluster import add_client
+from tests.helpers.processes.cluster import ENVIRONMENT
+from tests.helpers.repository import ROOT
 
 BOUND_TIMEOUTS: Final = 3  # a small request is executed within this many request timeouts
 

@@ -9,13 +9,13 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from rich.console import Console
 from rich.table import Table
 
-ROOT = Path(__file__).parents[3]
+from tests.helpers.repository import ROOT
+
 _WORK = ROOT / "build" / "coverage-sim"
 _COVERAGE = (sys.executable, "-m", "coverage")
 _PURE_NET = [f"bft/common/net/{name}.py" for name in ("allowance", "greeting", "in_transit", "strangers")]

@@ -19,7 +19,7 @@ from bft_crypto.digests import tagged
 from tests.campaigns.fuzz.samples import SAMPLES
 from tests.campaigns.fuzz.services import IndexPlan, Plan, TablePlan
 from tests.campaigns.fuzz.shapes import AnyText, Fixed, Text
-from tests.unit.governance.consortium import key_of
+from tests.helpers.execution.consortium import key_of
 
 SECOND = 10**9
 # Valid JSON for the same arguments, which our encoder never writes: a pattern, and its replacement.

@@ -28,11 +28,11 @@ from tests.campaigns.fuzz.followers import (
 )
 from tests.campaigns.fuzz.model import Violation, require
 from tests.campaigns.fuzz.services import RELEASES, SERVICE, Plan
-from tests.helpers.checkpoints import blocks_at, restored_blocks
-from tests.unit.governance.consortium import certificate, key_of
-from tests.unit.governance.retired_keys import certified
-from tests.unit.ops.journaled import INTERVAL, Journaled
-from tests.unit.storage.certified_batches import CONFIG
+from tests.helpers.execution.certified_batches import CONFIG
+from tests.helpers.execution.checkpoints import blocks_at, restored_blocks
+from tests.helpers.execution.consortium import certificate, key_of
+from tests.helpers.execution.journaled import INTERVAL, Journaled
+from tests.helpers.execution.retired_keys import certified
 
 
 class Replicas(Journaled):

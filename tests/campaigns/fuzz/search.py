@@ -25,9 +25,9 @@ from tests.campaigns.fuzz.readers import TableReader, check_round_trip
 from tests.campaigns.fuzz.replicas import Replicas
 from tests.campaigns.fuzz.services import RELEASES, Plan, TablePlan
 from tests.campaigns.fuzz.shapes import VERSIONS, Fixed, Integer, damaged
+from tests.helpers.execution.consortium import card, code
+from tests.helpers.execution.statements import signed_statement
 from tests.helpers.releases import command_for
-from tests.unit.governance.consortium import card, code
-from tests.unit.governance.statements import signed_statement
 
 CLIENTS: Final = ("north/ada", "north/portal", "south/bob", "east/eve")
 _WRITER: Final = "west/wim"  # has a tenant of its own

@@ -23,8 +23,8 @@ from pathlib import Path
 
 from tests.campaigns.mutants.catalogue import MUTANTS, Mutant
 from tests.campaigns.mutants.first_failure import CAUGHT_BY
+from tests.helpers.repository import ROOT
 
-_ROOT = Path(__file__).resolve().parents[3]
 _CAUGHT_BY_FILE = Path(__file__).with_name("caught_by.json")
 _QUICK_TESTS = ("tests/consensus/paper", "tests/consensus/datadriven")
 _PROTOCOL_TESTS = [
@@ -100,9 +100,9 @@ def weaken(mutant: Mutant, tree: Path) -> None:
 
 def _copy(tree: Path) -> None:
     for part in ("bft", "crypto", "tests", "docs", "deploy"):
-        shutil.copytree(_ROOT / part, tree / part)  # includes the bytecode, which stays valid and saves time
+        shutil.copytree(ROOT / part, tree / part)  # includes the bytecode, which stays valid and saves time
     for file in ("pyproject.toml", "pytest.toml", "README.md"):
-        shutil.copy(_ROOT / file, tree)
+        shutil.copy(ROOT / file, tree)
 
 
 def failure_without_mutant(verdicts: Sequence[Verdict]) -> str | None:
@@ -123,7 +123,7 @@ def stages_for(weakened: str, likely: Sequence[str] = ()) -> list[list[str]]:
     """
     path = Path(weakened)
     mirror = Path("tests/unit", *path.parts[1:] if path.parts[0] == "bft" else path.parts)
-    folder = next(parent for parent in mirror.parents if (_ROOT / parent).is_dir())
+    folder = next(parent for parent in mirror.parents if (ROOT / parent).is_dir())
     own = _test_files(str(folder))
     quick = _test_files(*_QUICK_TESTS)
     protocol = _test_files(*_PROTOCOL_TESTS)
@@ -137,7 +137,7 @@ def stages_for(weakened: str, likely: Sequence[str] = ()) -> list[list[str]]:
 
 
 def _test_files(*directories: str) -> list[str]:
-    return [str(file.relative_to(_ROOT)) for each in directories for file in sorted((_ROOT / each).rglob("test_*.py"))]
+    return [str(file.relative_to(ROOT)) for each in directories for file in sorted((ROOT / each).rglob("test_*.py"))]
 
 
 def failing_test(tree: Path, stages: list[list[str]]) -> str | None:
@@ -231,7 +231,7 @@ def main() -> int:
     caught: dict[str, str] = json.loads(options.keep.read_text()) if options.keep and options.keep.exists() else {}
     left = [mutant for mutant in chosen if mutant.name not in caught]
     # Compile the code and the tests once.  Otherwise, in a fresh clone, each mutant's copy would do that again.
-    _pytest(_ROOT, "--collect-only", "tests/unit", *_QUICK_TESTS)
+    _pytest(ROOT, "--collect-only", "tests/unit", *_QUICK_TESTS)
     with closing(_verdicts(left, options.seeds, options.jobs)) as batches:
         for verdicts in batches:
             if (output := failure_without_mutant(verdicts)) is not None:

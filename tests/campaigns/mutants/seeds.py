@@ -24,8 +24,7 @@ from tests.campaigns.mutants.catalogue import KNOWN_BUGS, MUTANTS, Mutant
 from tests.campaigns.mutants.generated import GeneratedMutant, draw, generate
 from tests.campaigns.mutants.run import weaken
 from tests.campaigns.mutants.search import RUN_CPU_S_MAX
-
-_ROOT = Path(__file__).resolve().parents[3]
+from tests.helpers.repository import ROOT
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +169,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="bft-original-") as directory:
         original = Path(directory)
         for part in ("bft", "crypto", "tests/campaigns/mutants"):
-            shutil.copytree(_ROOT / part, original / part)
+            shutil.copytree(ROOT / part, original / part)
         bugs = _chosen(options, original)
         if options.list:
             _print("\n".join([bug.name for bug in bugs]))

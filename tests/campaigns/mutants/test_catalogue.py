@@ -4,23 +4,21 @@ import re
 import subprocess
 import sys
 from collections import Counter
-from pathlib import Path
 
 from tests.campaigns.mutants.catalogue import MUTANTS
 from tests.campaigns.mutants.run import last_tests
 from tests.campaigns.mutants.track_record import SCENARIOS
-
-_ROOT = Path(__file__).resolve().parents[3]
+from tests.helpers.repository import ROOT
 
 
 def test_the_target_text_of_each_mutant_occurs_exactly_once():
-    stale = [mutant.name for mutant in MUTANTS if (_ROOT / mutant.path).read_text().count(mutant.old) != 1]
+    stale = [mutant.name for mutant in MUTANTS if (ROOT / mutant.path).read_text().count(mutant.old) != 1]
     assert stale == []
 
 
 def test_no_mutant_begins_in_the_middle_of_a_name():
     """That happens when an attribute becomes private, and the linter does not notice."""
-    before = {mutant: (_ROOT / mutant.path).read_text().partition(mutant.old)[0][-1:] for mutant in MUTANTS}
+    before = {mutant: (ROOT / mutant.path).read_text().partition(mutant.old)[0][-1:] for mutant in MUTANTS}
     assert [mutant.name for mutant in MUTANTS if re.fullmatch(r"\w\w", before[mutant] + mutant.old[0])] == []
 
 
@@ -28,7 +26,7 @@ def test_no_mutant_has_a_syntax_error_or_an_undefined_name(tmp_path):
     """Otherwise it would be broken code rather than a weakness."""
     for mutant in MUTANTS:
         if mutant.path.endswith(".py"):
-            weakened = (_ROOT / mutant.path).read_text().replace(mutant.old, mutant.new)
+            weakened = (ROOT / mutant.path).read_text().replace(mutant.old, mutant.new)
             (tmp_path / f"{mutant.name.replace('/', ' ')}.py").write_text(weakened)
     lint = (sys.executable, "-m", "ruff", "check", "--isolated", "--no-cache", "--quiet", "--output-format=concise")
     done = subprocess.run(
@@ -41,7 +39,7 @@ def test_no_mutant_uses_an_attribute_that_the_product_no_longer_has():
     """The linter does not notice that either."""
     attribute = re.compile(r"\.([A-Za-z_]\w*)")
     known = set()
-    for file in [*_ROOT.glob("bft/**/*.py"), *_ROOT.glob("crypto/**/*.py")]:
+    for file in [*ROOT.glob("bft/**/*.py"), *ROOT.glob("crypto/**/*.py")]:
         known.update(attribute.findall(file.read_text()))
     assert [mutant.name for mutant in MUTANTS if not known.issuperset(attribute.findall(mutant.new))] == []
 
@@ -61,6 +59,6 @@ def test_each_mutant_has_a_catching_test_that_still_exists():
     lost = []
     for mutant in MUTANTS:
         file, *names = catchers.get(mutant.name, "").split("::")
-        if not (names and (_ROOT / file).exists() and re.search(rf"{names[0]}\b", (_ROOT / file).read_text())):
+        if not (names and (ROOT / file).exists() and re.search(rf"{names[0]}\b", (ROOT / file).read_text())):
             lost.append(mutant.name)
     assert lost == [], "run `make mutants ARGS='--remember --only NAME'`"

@@ -29,8 +29,9 @@ from bft_bench.load.record_writer import RecordWriter
 from bft_bench.options import BenchOptions, concurrency_for
 from tests.campaigns.overload.scenes import SCENES, Scene, Stage
 from tests.campaigns.overload.verdict import RECOVERY_S, TIMEOUT_S, Result, median_ms
+from tests.helpers.repository import ROOT
 
-FOLDER: Final = Path(__file__).parents[3] / "build" / "overload"
+FOLDER: Final = ROOT / "build" / "overload"
 _CALLERS: Final = 32  # of the closed loop: about a second of work, which keeps the cluster busy without a timeout
 _CAPACITY_S: Final = 8.0
 _NORMAL_S: Final = 5.0  # measured before the overload, and after the recovery

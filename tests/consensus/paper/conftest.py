@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.stage import Stage
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from bft.protocol.messages import NULL_BATCH, Batch, Commit, Evidence, Prepare, 
 from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
 from bft.service import Context, StateMachine
-from tests.consensus.paper.stage import TENANT, Stage, executed, rejections, sent
+from tests.helpers.consensus.stage import TENANT, Stage, executed, rejections, sent
 
 
 def test_the_primary_proposes_a_request_immediately(primary: Stage) -> None:

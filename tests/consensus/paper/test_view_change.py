@@ -22,7 +22,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
-from tests.consensus.paper.stage import TENANT, Stage, rejections, sent
+from tests.helpers.consensus.stage import TENANT, Stage, rejections, sent
 
 
 def test_a_backup_starts_a_view_change_when_a_request_times_out(backup: Stage) -> None:

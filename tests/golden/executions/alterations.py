@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE
 from bft.testing.harness import set_version
 from tests.golden.executions.altered.till import Till
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 _POLICY = (("access-control",), ("role", "cashier"), ("read-table", "cashier", "sold"), ("grant", "ada", "cashier"))
 _PRICES = (b"1.25", b"1.2345", b"1.250", b"9" * 36 + b".99", b"9" * 37 + b".0000")

@@ -8,8 +8,8 @@ from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.state.system_records import SystemRecord
 from bft_crypto.cutoffs import FOR_EVER, NO_END, Holder, Validity, encode_cutoff
-from tests.golden.executions.script import KEYS, START_NS
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.script import KEYS, START_NS
+from tests.helpers.execution.transcript import Transcript
 
 
 def lines(version: int) -> Iterator[str]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from bft.protocol.contract.events import may_subscribe_query
 from bft.service import Context, ReadContext, Service, Topic, operation, query
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 
 class Door(Service):

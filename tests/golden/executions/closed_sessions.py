@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from bft.kv import KeyValue
 from bft.protocol.messages import NO_OP, Request
-from tests.golden.executions.script import KEYS
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.script import KEYS
+from tests.helpers.execution.transcript import Transcript
 
 
 def lines(version: int) -> Iterator[str]:

@@ -13,6 +13,7 @@ from tests.golden.executions import (
     closed_sessions,
     confined,
     cutoffs,
+    deadlines,
     depot_history,
     depths,
     field_order,
@@ -29,7 +30,6 @@ from tests.golden.executions import (
     user_roles,
     whole_ranges,
 )
-from tests.golden.executions.deadlines import history as deadlines
 from tests.golden.files import GOLDEN, release_order
 
 

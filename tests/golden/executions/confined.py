@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from bft.releases.importer import loaded
 from bft.releases.release import Release
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 _SOURCE = """\
 import collections, copy, enum, functools, heapq, os, pathlib, random, time, uuid

@@ -7,8 +7,8 @@ from bft.kv import KeyValue
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND
 from bft_crypto.cutoffs import EXPIRED, OLDEST, Holder, Validity, compaction_mark, encode_cutoff
-from tests.golden.executions.script import KEYS, NAMES, START_NS
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.script import KEYS, NAMES, START_NS
+from tests.helpers.execution.transcript import Transcript
 
 _END_S = START_NS // SECOND + 100
 _USUAL = Validity(50, _END_S)

@@ -27,12 +27,12 @@ from bft.protocol.messages import Request
 from bft.protocol.parameters import SECOND
 from bft.sealing import SealingKey, seal, unseal
 from bft.service import ACT_FOR_USERS, OlderClassWarning, Sealed, TopicEvent, Unknown
-from tests.golden.executions.depot import first, probes, second
-from tests.golden.executions.depot.common import PLACE, PRICE
-from tests.golden.executions.depot.samples import SAMPLES, TAG
-from tests.golden.executions.script import KEYS, NAMES
-from tests.golden.executions.transcript import Transcript
 from tests.golden.executions.typed import encoded
+from tests.helpers.execution.script import KEYS, NAMES
+from tests.helpers.execution.transcript import Transcript
+from tests.helpers.services.depot import first, probes, second
+from tests.helpers.services.depot.common import PLACE, PRICE
+from tests.helpers.services.depot.samples import SAMPLES, TAG
 
 POLICY: tuple[Rule, ...] = (
     ("access-control",),

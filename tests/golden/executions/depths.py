@@ -30,10 +30,10 @@ from bft.service import (
     query,
     timer,
 )
-from tests.golden.executions.depot import first, probes, second
 from tests.golden.executions.depot_history import POLICY
 from tests.golden.executions.typed import encoded
 from tests.golden.files import GOLDEN
+from tests.helpers.services.depot import first, probes, second
 
 _WARM_UP = 20
 _DEPTHS = range(470, 502)

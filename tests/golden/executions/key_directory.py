@@ -6,7 +6,7 @@ from bft.protocol.contract.canonical import dumps_in_order
 from bft.protocol.contract.users import for_user
 from bft.protocol.values.declarations import declarations_of
 from bft.service import ACT_FOR_USERS, KeyDirectory
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 
 class Plain(KeyDirectory):

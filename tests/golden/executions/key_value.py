@@ -10,7 +10,7 @@ from bft.governance.roll_call import ready_statement
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range, Txn
 from bft.protocol.messages import Commit, Evidence, Request, RequestKind
 from bft.service import Context
-from tests.golden.executions.script import KEYS, NAMES, REPLICA, Script
+from tests.helpers.execution.script import KEYS, NAMES, REPLICA, Script
 
 LONG = b"v" * 449
 BIG = b"v" * (1 << 20)

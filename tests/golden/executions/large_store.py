@@ -12,8 +12,8 @@ from bft.governance.roll_call import ready_statement
 from bft.kv import Compare, Put, Range
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND
-from tests.golden.executions.script import KEYS, NAMES
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.script import KEYS, NAMES
+from tests.helpers.execution.transcript import Transcript
 
 
 def lines(version: int) -> Iterator[str]:

@@ -7,7 +7,7 @@ from bft.kv import KeyValue
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import RequestKind
 from bft_crypto.cutoffs import compaction_mark
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 
 def lines(version: int) -> Iterator[str]:

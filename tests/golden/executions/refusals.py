@@ -28,10 +28,10 @@ from bft.service import operation as typed_operation
 from bft_crypto.ca import _self_signed
 from bft_crypto.certificates import read_authority
 from bft_crypto.signatures import Domain, MemberStatement
-from tests.golden.executions.script import KEYS, NAMES, START_NS, Script
 from tests.golden.executions.typed import Auctions, encoded
-from tests.unit.governance import consortium
-from tests.unit.governance.consortium import card, key_of, offer
+from tests.helpers.execution import consortium
+from tests.helpers.execution.consortium import card, key_of, offer
+from tests.helpers.execution.script import KEYS, NAMES, START_NS, Script
 
 Cases = Iterator[tuple[str, bytes]]  # a subject, and an encoded result
 MIB = 1 << 20

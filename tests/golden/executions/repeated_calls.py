@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from bft.service import Context, Service, Table, operation
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 
 class Label(str):

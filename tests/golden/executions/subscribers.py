@@ -3,25 +3,9 @@
 import struct
 from collections.abc import Iterator
 
-from bft.service import Context, ReadContext, Service, Topic, operation
-from tests.golden.executions.transcript import Transcript
-from tests.golden.executions.user_roles import POLICY
-
-
-class Post(Service):
-    """A clerk may follow only her own letters.  A client itself may follow only Carol's."""
-
-    letters = Topic[str]()
-
-    @operation
-    def write(self, ctx: Context, to: str) -> int:
-        self.letters.emit(ctx, to, "hello")
-        return ctx.offset
-
-    def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
-        ctx.require("clerk")
-        return topic_prefix == self.letters.prefix(ctx.user or "owner/carol")
-
+from tests.helpers.execution.transcript import Transcript
+from tests.helpers.services.office import POLICY
+from tests.helpers.services.post import Post
 
 _QUERY = b'["$may_subscribe",'
 _USERS = (b'"alice"', b'"alice",["clerk"]', b'"alice",[]', b'"mallory"', b'["clerk"]', b'""', b'"alice",', b'"\xff"')

@@ -25,7 +25,7 @@ from bft.service import (
     since,
     timer,
 )
-from tests.golden.executions.script import NAMES, Script
+from tests.helpers.execution.script import NAMES, Script
 
 Name = Annotated[str, Meta(pattern="^[a-z/%]+$", max_length=16)]
 

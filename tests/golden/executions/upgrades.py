@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.protocol.contract.results import Ok, decode_result
 from bft.service import Context, StateMachine
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 
 class Teller(StateMachine):

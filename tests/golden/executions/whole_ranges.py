@@ -6,7 +6,7 @@ from msgpack import packb
 
 from bft import kv
 from bft.kv import Opcode, Put
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
 
 _WRITE = [Opcode.PUT, b"k0001", b"written"]
 _SHORT = [Opcode.RANGE, b"k", b"l", None]

@@ -5,20 +5,10 @@ The replicas treat `tests` as a library, so they execute the very classes that a
 
 from importlib import import_module
 
-_MODULES = {
-    "Almanac": "tests.helpers.almanac",
-    "Counter": "tests.integration.test_call_counts",
-    "Dice": "tests.integration.test_sdk_disagreement",
-    "Emitter": "tests.helpers.emitter",
-    "Notes": "tests.campaigns.attacks.notes",
-    "Office": "tests.golden.executions.user_roles",
-    "Post": "tests.golden.executions.subscribers",
-    "Registry": "tests.helpers.registry",
-    "Yard": "tests.golden.executions.table_reads",
-}
+_SERVICES = ("Almanac", "Counter", "Dice", "Emitter", "Notes", "Office", "Post", "Registry", "Yard")
 
 
 def __getattr__(name: str) -> object:
-    if name not in _MODULES:
+    if name not in _SERVICES:
         raise AttributeError(name)
-    return getattr(import_module(_MODULES[name]), name)
+    return getattr(import_module(f"tests.helpers.services.{name.lower()}"), name)

@@ -19,8 +19,9 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.harness import ROOT, wait_until
+from tests.helpers.processes.cluster import wait_until
 from tests.helpers.programs import need
+from tests.helpers.repository import ROOT
 
 CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "bft" / "hosts"
 PYTHON: Final = (ROOT / ".python-version").read_text().strip()  # the hosts have it beside Debian's own

@@ -1,21 +1,3 @@
-from collections.abc import Iterator
-from pathlib import Path
+from tests.helpers.sql.fixtures import postgres, reports
 
-import pytest
-
-from tests.outside.sql.databases import Postgres, Reports, running_postgres
-
-
-@pytest.fixture(scope="session")
-def postgres() -> Iterator[Postgres]:
-    with running_postgres() as server:
-        yield server
-
-
-@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.e2e)])
-def reports(request: pytest.FixtureRequest, tmp_path: Path) -> Reports:
-    """An empty database of each kind."""
-    if request.param == "sqlite":
-        return Reports(str(tmp_path / "copy.db"))
-    server: Postgres = request.getfixturevalue("postgres")
-    return server.new_database()
+__all__ = ["postgres", "reports"]

@@ -9,8 +9,8 @@ from bft.common.config.policy import read_policy
 from bft.errors import ApplicationError
 from bft.protocol.contract.canonical import dumps_in_order
 from bft.service import Context, Record, Service, Table, Topic, operation, places
-from tests.outside.sql.comparison import Copied
-from tests.unit.ops.journaled import Journaled, of_service, typed
+from tests.helpers.execution.journaled import Journaled, of_service, typed
+from tests.helpers.sql.comparison import Copied
 
 Money = Annotated[Decimal, places(2)]
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)

@@ -18,10 +18,10 @@ import pytest
 import bft.sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, stop, wait_until
-from tests.outside.sql.databases import Reports
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, stop, wait_until
+from tests.helpers.services.lending import first, second
+from tests.helpers.sql.databases import Reports
 from tests.outside.sql.test_copy_command import BFT, copying
-from tests.unit.service.lending import first, second
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 FIRST, SECOND = [Path(str(each.__file__)).read_text() for each in (first, second)]

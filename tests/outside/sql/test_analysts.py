@@ -16,8 +16,8 @@ from uuid import UUID
 import pytest
 
 from bft.service import places
-from tests.outside.sql.comparison import Copied, one_table
-from tests.outside.sql.databases import Reports
+from tests.helpers.sql.comparison import Copied, one_table
+from tests.helpers.sql.databases import Reports
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not find_spec("duckdb"), reason="run `make analysts`")]
 

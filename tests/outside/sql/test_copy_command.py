@@ -12,9 +12,9 @@ import pytest
 
 import bft.sync
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, stop, wait_until
-from tests.e2e.shop import ShopCode, call, make_shop
-from tests.outside.sql.databases import Postgres, Reports
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, make, stop, wait_until
+from tests.helpers.processes.shop import ShopCode, call, make_shop
+from tests.helpers.sql.databases import Postgres, Reports
 
 pytestmark = pytest.mark.e2e
 BFT = str(Path(sys.executable).with_name("bft"))

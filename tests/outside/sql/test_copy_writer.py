@@ -17,9 +17,9 @@ from bft.protocol.values.declarations import declarations_of
 from bft.service import Context, Record, Service, Table, operation, places, since
 from bft.state.blocks import Blocks
 from bft.state.working_tree import WorkingTree
-from tests.outside.sql.comparison import Copied, one_table
-from tests.outside.sql.databases import Postgres, Reports
-from tests.unit.service.lending import second
+from tests.helpers.services.lending import second
+from tests.helpers.sql.comparison import Copied, one_table
+from tests.helpers.sql.databases import Postgres, Reports
 
 Money = Annotated[Decimal, places(18)]
 LONG_TEXT = Random(1).randbytes(2000).hex()

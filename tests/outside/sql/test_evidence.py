@@ -20,7 +20,7 @@ from bft.state.system_records import SystemRecord
 from bft.state.tree_keys import application_key
 from bft.state.working_tree import WorkingTree
 from bft.storage.data_copy import copy_tree
-from tests.outside.sql.databases import Reports
+from tests.helpers.sql.databases import Reports
 
 pytestmark = pytest.mark.usefixtures("lies")
 in_sqlite = pytest.mark.parametrize("reports", ["sqlite"], indirect=True)

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from bft import kv
-from tests.outside.sql.databases import Postgres
-from tests.unit.ops.journaled import Journaled, bft, putting
+from tests.helpers.execution.journaled import Journaled, bft, putting
+from tests.helpers.sql.databases import Postgres
 
 pytestmark = pytest.mark.e2e
 

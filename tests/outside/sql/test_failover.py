@@ -10,7 +10,7 @@ import pytest
 
 from bft.ops.copy.cache import find_cache
 from bft.ops.sql.postgres import PostgresSchema
-from tests.outside.sql.databases import Postgres, Reports, running_postgres
+from tests.helpers.sql.databases import Postgres, Reports, running_postgres
 
 
 @pytest.fixture(scope="module")

@@ -15,10 +15,10 @@ from bft.ops.journal.archive.opening import open_archive
 from bft.ops.journal.export import export_journal
 from bft.protocol.values.declarations import declarations_of
 from bft.service import Context, Record, Service, Topic, operation, places
-from tests.outside.sql.comparison import Copied, one_table
-from tests.outside.sql.databases import Postgres, Reports, exact_json
+from tests.helpers.execution.journaled import Journaled, of_service, typed
+from tests.helpers.sql.comparison import Copied, one_table
+from tests.helpers.sql.databases import Postgres, Reports, exact_json
 from tests.outside.sql.shop import NOTES, Money, Shop, selling, stock, storing
-from tests.unit.ops.journaled import Journaled, of_service, typed
 
 new_and_old = pytest.mark.parametrize("is_old", [False, True], ids=["new", "0.5"])
 

@@ -19,8 +19,8 @@ from bft.ops.progress import ignore
 from bft.ops.sql import postgres as adapter
 from bft.ops.sql.database import ColumnType, DatabaseUnavailable, NativeType
 from bft.ops.sql.sqlite import SqliteFile
-from tests.outside.sql.comparison import Copied, one_table
-from tests.outside.sql.databases import Postgres, Reports
+from tests.helpers.sql.comparison import Copied, one_table
+from tests.helpers.sql.databases import Postgres, Reports
 
 KEYS = [*"abcdefg", *["c" * 300 + each for each in "wxyz"]]  # the ids of long keys are in another order
 

@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 
 from bft.ops.sql.database import ColumnType, Database, DatabaseUnavailable, Row, SqlTable
-from tests.e2e.harness import wait_until
-from tests.outside.sql.databases import Postgres, Reports
+from tests.helpers.processes.cluster import wait_until
+from tests.helpers.sql.databases import Postgres, Reports
 
 pytestmark = pytest.mark.e2e
 

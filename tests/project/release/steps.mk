@@ -22,8 +22,8 @@ STAMPS := build/release-check/$(shell git ls-tree HEAD -- $(PRODUCT) | git hash-
 PY := .venv/bin/python
 
 # Other steps run the slow tests of these files, and CI runs test_install.py and `make test-web`.
-ELSEWHERE := tests/outside/sql/test_analysts.py tests/outside/sql/test_server_limits.py $(patsubst %,tests/e2e/test_%.py, \
-  control_plane crash generated_clients gevent hosts install kubelet life_cycle old_release soak web witness)
+ELSEWHERE := $(patsubst %,tests/outside/%,clients hosts/test_hosts.py kubernetes sql/test_analysts.py sql/test_server_limits.py) \
+  tests/upgrade/test_old_release.py $(patsubst %,tests/e2e/test_%.py,crash gevent install life_cycle soak web witness)
 
 prepare:
 	@changes=$$(git status --porcelain); [ -z "$$changes" ] || \

@@ -9,7 +9,7 @@ from hatchling.metadata.core import ProjectMetadata
 from hatchling.plugin.manager import PluginManager
 from markdown_it import MarkdownIt
 
-from tests.e2e.harness import ROOT
+from tests.helpers.repository import ROOT
 
 REPOSITORY = "https://example.org/bft"
 README = (ROOT / "README.md").read_text()

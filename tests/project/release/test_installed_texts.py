@@ -5,8 +5,8 @@ import re
 from collections.abc import Iterator
 
 from bft_crypto.extras import installation_advice
-from tests.e2e.harness import ROOT
-from tests.golden.commands import all_commands
+from tests.helpers.commands import all_commands
+from tests.helpers.repository import ROOT
 
 NOT_INSTALLED = r"(?<![\w/.-])(docs|deploy|tests)/\w|bench/tools|README"
 

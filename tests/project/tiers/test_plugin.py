@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import ENVIRONMENT
+from tests.helpers.processes.cluster import ENVIRONMENT
 from tests.project.tiers.plugin import CATCHERS_FILE, COSTS_FILE
 
 SOURCE = """

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 from types import SimpleNamespace
 
 import click
@@ -13,7 +12,8 @@ from bft import __version__
 from bft.cli import main
 from bft.cli.etcd import import_
 from bft.errors import ExitCode
-from tests.unit.cli.commands import COMMANDS
+from tests.helpers.commands import COMMANDS
+from tests.helpers.repository import ROOT
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
@@ -237,12 +237,12 @@ def test_invalid_usage_prints_a_one_line_error_and_exits_with_2(bft, arguments):
 
 
 def test_every_exit_code_is_explained_in_the_documentation():
-    page = (Path(__file__).parents[3] / "docs" / "reference" / "exit-codes.md").read_text()
+    page = (ROOT / "docs" / "reference" / "exit-codes.md").read_text()
     assert all(f"\n| {code.value} | " in page for code in ExitCode)
 
 
 def test_systemd_does_not_restart_a_replica_after_a_permanent_failure():
-    unit = (Path(__file__).parents[3] / "deploy" / "bft-replica@.service").read_text()
+    unit = (ROOT / "deploy" / "bft-replica@.service").read_text()
     final = unit.partition("\nRestartPreventExitStatus=")[2].partition("\n")[0].split()
     restarted = {ExitCode.OK, ExitCode.FAILED, ExitCode.ENVIRONMENT, ExitCode.OUTDATED}
     by_signal = {code for code in ExitCode if code > 128}

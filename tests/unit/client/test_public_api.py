@@ -6,7 +6,6 @@ import subprocess
 import sys
 import typing
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -15,8 +14,8 @@ from bft import client
 from bft.client.admin import Admin
 from bft.kv.types import within_prefix
 from docs import generated
+from tests.helpers.repository import ROOT
 
-ROOT = Path(__file__).parents[3]
 PUBLIC = {name: getattr(bft, name) for name in client.__all__}
 
 

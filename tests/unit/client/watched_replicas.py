@@ -16,7 +16,7 @@ from bft.protocol.quorum import Quorums
 from bft.replica.rounds.watches import Watches
 from bft.service import Context, ReadContext, ServiceEvent
 from bft_crypto.certificates import Role, Subject
-from tests.helpers.emitter import Emitter
+from tests.helpers.services.emitter import Emitter
 from tests.helpers.simulated_clock import skip_waits
 
 LIMITS = Limits.of(Parameters(n=4))

@@ -6,7 +6,7 @@ from bft.consensus import effects as fx
 from bft.consensus.events import ClientRequest, Event, Received, SnapshotSaved, Start
 from bft.protocol.messages import Authenticated, CheckpointCertificate
 from bft.protocol.parameters import MS
-from tests.consensus.paper.stage import TENANT, Stage
+from tests.helpers.consensus.stage import TENANT, Stage
 
 
 class CoreCluster:

@@ -16,7 +16,7 @@ from bft.protocol.messages import (
     Status,
 )
 from bft.service import StateMachine
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 
 HONEST, WRONG = 1, 2
 

@@ -9,7 +9,7 @@ from bft.protocol.messages import (
     CheckpointCertificate,
     ReplyStable,
 )
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.stage import Stage
 
 NONCE = 7
 

@@ -7,8 +7,8 @@ from bft.kv import encode_lease_keep_alive
 from bft.protocol.messages import Authenticated, Proposal, Request, RequestKind
 from bft.service import Context, StateMachine
 from bft.sim.signatures.symbolic import symbolic_name
-from tests.consensus.paper.stage import Stage, sent
-from tests.unit.consensus.requests import SESSION, operation, register
+from tests.helpers.consensus.requests import SESSION, operation, register
+from tests.helpers.consensus.stage import Stage, sent
 
 TENANT_COUNT = 12
 EXPENSIVE = 400_000  # a result of this many bytes makes the tenant's later requests count as large

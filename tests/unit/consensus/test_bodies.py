@@ -20,7 +20,7 @@ from bft.protocol.messages import (
     PreparedCertificate,
     Status,
 )
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 
 
 def fill_view(stage: Stage, view: int, *, slots: int) -> list[Batch]:

@@ -8,7 +8,7 @@ from bft.consensus import effects
 from bft.consensus.events import ReleaseCheckpoint
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint, ViewChange
 from bft.protocol.parameters import SECOND
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 from tests.unit.consensus.pair import Pair
 from tests.unit.consensus.restarted import Restarted
 

@@ -11,7 +11,7 @@ from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Compla
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rejections import Rejection
 from bft.service import CLOCK_ERROR_NS, Context, ReadStore, StateMachine
-from tests.consensus.paper.stage import TENANT, Stage, executed, rejections, sent
+from tests.helpers.consensus.stage import TENANT, Stage, executed, rejections, sent
 from tests.unit.consensus.cluster import CoreCluster
 
 HOUR = 3600 * SECOND

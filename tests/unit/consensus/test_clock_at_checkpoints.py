@@ -8,7 +8,7 @@ from typing import Any
 from bft.consensus.clock import _AHEAD_NS
 from bft.protocol.messages import Batch, Checkpoint, Prepare
 from bft.protocol.parameters import SECOND
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 
 CHECKPOINT = 4
 IDLE_NS = 20 * SECOND

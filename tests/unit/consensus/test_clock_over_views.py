@@ -7,7 +7,7 @@ import pytest
 from bft.protocol.messages import Batch, Batches, CertifiedBatch, CheckpointCertificate, Prepare, ReplyStable, Status
 from bft.protocol.parameters import SECOND
 from bft.protocol.rules.limits import CLOCK_ERROR_NS
-from tests.consensus.paper.stage import Stage, executed, sent
+from tests.helpers.consensus.stage import Stage, executed, sent
 
 
 @pytest.fixture

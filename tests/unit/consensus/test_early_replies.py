@@ -8,9 +8,9 @@ from bft.consensus.effects import DryRunDiffered, SendReply
 from bft.kv import encode_put
 from bft.protocol.messages import EARLY_OPERATIONS_MAX, Batch, EarlyReply, Outcome
 from bft.service import StateMachine
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.requests import operation, outcomes, register
+from tests.helpers.consensus.stage import Stage
 from tests.unit.consensus.pair import Pair
-from tests.unit.consensus.requests import operation, outcomes, register
 from tests.unit.governance.reconfigurations import over
 
 PUT = encode_put(b"key", b"value")

@@ -4,7 +4,7 @@ import pytest
 
 from bft.consensus import effects as fx
 from bft.protocol.messages import GENESIS, PreparedCertificate, QueryStable, ReplyStable, ViewChange
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.stage import Stage
 
 
 @pytest.mark.parametrize("shown_first", [False, True])

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.consensus.evidence import conflict
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.stage import Stage
 
 
 @pytest.mark.parametrize("left_for", [3, 9])

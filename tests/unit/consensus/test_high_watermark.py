@@ -13,7 +13,7 @@ from bft.protocol.messages import (
     Status,
 )
 from bft.protocol.parameters import SECOND
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 
 HIGH = 8
 

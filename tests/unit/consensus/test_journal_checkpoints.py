@@ -6,8 +6,8 @@ from bft.consensus.recovery.rejoin_help import AmnesiacHelper
 from bft.protocol.messages import Batch, Proposal
 from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
-from tests.consensus.paper.stage import Stage, rejections, sent
-from tests.unit.consensus.requests import operation
+from tests.helpers.consensus.requests import operation
+from tests.helpers.consensus.stage import Stage, rejections, sent
 from tests.unit.consensus.tenants import ask, commit
 
 

@@ -21,9 +21,9 @@ from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rejections import Rejection
 from bft.sim.signatures.symbolic import symbolic_name
 from bft_crypto.names import tenant_of
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.requests import operation, register
+from tests.helpers.consensus.stage import Stage, sent
 from tests.unit.consensus.refusals import refusals
-from tests.unit.consensus.requests import operation, register
 from tests.unit.consensus.tenants import ask, commit, key_of, proposed, renewal_of, request_of, with_tenants
 
 SMALL_JOURNAL: dict[str, Any] = {"journal_burst_bytes": 1 << 20, "journal_refill_ns": 300 * SECOND}

@@ -6,7 +6,7 @@ from bft.consensus import effects as fx
 from bft.consensus.events import SnapshotSaved, StateDamaged
 from bft.protocol.messages import Batches, CertifiedBatch, Checkpoint, CheckpointCertificate, StableCheckpoint, Status
 from bft.protocol.parameters import SECOND
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 
 K, L = 4, 8
 

@@ -7,9 +7,9 @@ from bft.consensus.events import ClientRequest
 from bft.consensus.recovery.retransmission import LargeMessageBackoff
 from bft.protocol.messages import Proposal
 from bft.protocol.parameters import MS, SECOND
-from tests.consensus.paper.stage import TENANT, Stage
+from tests.helpers.consensus.requests import operation
+from tests.helpers.consensus.stage import TENANT, Stage
 from tests.unit.consensus.parts import new_context, set_time
-from tests.unit.consensus.requests import operation
 
 
 def times_ms(size: int, seconds: int) -> list[int]:

@@ -11,10 +11,10 @@ from bft.protocol.messages import NO_OP, Authenticated, Batch, DiskRoom, Prepare
 from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
 from bft.sim.signatures.symbolic import symbolic_name
-from tests.consensus.paper.stage import CLIENT, Stage, left, sent
+from tests.helpers.consensus.requests import operation, outcomes, register
+from tests.helpers.consensus.stage import CLIENT, Stage, left, sent
 from tests.unit.consensus.cluster import CoreCluster
 from tests.unit.consensus.refusals import refusals
-from tests.unit.consensus.requests import operation, outcomes, register
 from tests.unit.consensus.tenants import ask, commit, proposed
 
 LOW, TIGHT = DiskUse(5 << 20, 0, 0, 0), DiskUse(5 << 20, 1 << 30, 0, 0)

@@ -28,7 +28,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import SECOND
 from bft.protocol.rules.limits import MESSAGE_FOOTPRINT_BYTES
 from bft.sim.signatures.symbolic import Padded
-from tests.consensus.paper.stage import CLIENT, Stage, sent
+from tests.helpers.consensus.stage import CLIENT, Stage, sent
 
 WINDOW = 32
 LARGEST = 1_600_000

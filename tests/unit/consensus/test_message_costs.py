@@ -28,7 +28,7 @@ from bft_crypto.digests import tagged
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 from bft_crypto.verifier import verify
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 
 PARAMETERS = Parameters(n=4)
 DOMAIN = Domain("c", 0)

@@ -8,9 +8,9 @@ from bft.consensus.events import ClientRequest
 from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
-from tests.consensus.paper.stage import TENANT, Stage, left, rejections, sent
-from tests.helpers.symbolic_proposals import symbolic_proposal
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
+from tests.helpers.consensus.stage import TENANT, Stage, left, rejections, sent
+from tests.helpers.consensus.symbolic_proposals import symbolic_proposal
 from tests.unit.consensus.tenants import ask, commit
 
 EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000

@@ -6,7 +6,7 @@ import pytest
 
 from bft.consensus.new_view import reproposals, valid_view_change
 from bft.protocol.messages import NULL_DIGEST
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.stage import Stage
 
 
 @pytest.mark.parametrize("n", [4, 5, 6, 7])

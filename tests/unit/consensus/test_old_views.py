@@ -5,7 +5,7 @@ import pytest
 from bft.protocol.invariants import InvariantViolated
 from bft.protocol.messages import Batches, CertifiedBatch, FetchBatches, Status, View
 from bft.protocol.parameters import SECOND
-from tests.consensus.paper.stage import Stage, executed, sent
+from tests.helpers.consensus.stage import Stage, executed, sent
 
 
 def fetch(stage: Stage, *, committed_in: View) -> None:

@@ -5,7 +5,7 @@ from bft.protocol.cost import declared
 from bft.protocol.messages import NO_OP, URGENT_NO_OP, Proposal, Request
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rules.prices import SMALL
-from tests.consensus.paper.stage import Stage, left, sent
+from tests.helpers.consensus.stage import Stage, left, sent
 from tests.unit.consensus.tenants import ask, commit, no_op_of, proposed, renewal_of, request_of, with_tenants
 
 

@@ -7,7 +7,7 @@ import pytest
 from bft.consensus.events import ClientRequest, Received
 from bft.protocol.messages import Batch, Prepare, Proposal
 from bft.protocol.parameters import SECOND
-from tests.consensus.paper.stage import TENANT, Stage, executed, sent
+from tests.helpers.consensus.stage import TENANT, Stage, executed, sent
 from tests.unit.consensus.tenants import TENANT_COUNT, ask, commit, proposed, request_of, with_tenants
 
 DEPTH = 4

@@ -5,7 +5,7 @@ import pytest
 from bft.consensus import effects
 from bft.consensus.events import Start
 from bft.protocol.messages import GENESIS, CertifiedBatch, CheckpointCertificate, ReplyStable, StableCheckpoint
-from tests.consensus.paper.stage import Stage
+from tests.helpers.consensus.stage import Stage
 
 
 def test_a_fully_recovered_replica_serves_reads():

@@ -3,8 +3,8 @@
 from bft.consensus.effects import Broadcast, Effect, Executed
 from bft.consensus.events import ClientRequest, Received
 from bft.protocol.messages import Batch, PeerMessage, Proposal
-from tests.consensus.paper.stage import TENANT, Stage
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
+from tests.helpers.consensus.stage import TENANT, Stage
 
 
 def proposals(happened: list[Effect]) -> list[Batch]:

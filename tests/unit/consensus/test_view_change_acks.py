@@ -6,7 +6,7 @@ from bft.consensus.effects import Broadcast, Send
 from bft.consensus.events import Connected
 from bft.protocol.messages import NULL_DIGEST, Authenticated, NewView, Status, ViewChange, ViewChangeAck
 from bft.protocol.parameters import MS, SECOND, Thresholds
-from tests.consensus.paper.stage import Stage, sent
+from tests.helpers.consensus.stage import Stage, sent
 
 Vote = Authenticated[ViewChange]
 ALL_ARE_LARGE = Thresholds(large_batch_bytes=0)

@@ -16,7 +16,7 @@ from bft.protocol.messages import (
     ReplyStable,
     Status,
 )
-from tests.consensus.paper.stage import executed, sent
+from tests.helpers.consensus.stage import executed, sent
 from tests.unit.consensus.pair import HONEST, Pair
 
 

@@ -18,8 +18,9 @@ import yaml
 from bft.client.lie_metrics import METRIC
 from bft.client.lies import LieKind
 from docs import generated
+from tests.helpers.repository import ROOT
 
-RULES = Path(__file__).parents[3] / "deploy" / "monitoring" / "alerts.yml"
+RULES = ROOT / "deploy" / "monitoring" / "alerts.yml"
 MINUTES = 70  # longer than any `for`
 SOON = 8  # longer than the `for` of any alert about the cluster
 DAY_S = 86_400

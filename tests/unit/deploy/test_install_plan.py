@@ -25,8 +25,8 @@ from bft.releases.kept import keep
 from bft_deploy.hosts import plan, probe, software, survey
 from bft_deploy.hosts.plan import Placed, Replica, Step
 from bft_deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
-from tests.e2e.shop import SERVICE, ShopCode
-from tests.unit.ops.reports import down, up
+from tests.helpers.processes.shop import SERVICE, ShopCode
+from tests.helpers.status.reports import down, up
 
 BARE = Survey(
     time_s=0,

@@ -1,11 +1,12 @@
-"""Rules for every systemd unit in deploy/.  tests/e2e/test_systemd_units.py runs the units under real systemd."""
+"""Rules for every systemd unit in deploy/.  tests/outside/hosts/test_systemd_units.py runs them."""
 
 import re
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+from tests.helpers.repository import ROOT
+
 DEPLOY = ROOT / "deploy"
 REPLICA = DEPLOY / "bft-replica@.service"
 SERVICES = sorted(DEPLOY.rglob("*.service"))

@@ -12,8 +12,9 @@ from bft.sim.byzantine import parse
 from bft.sim.simulation import scenario
 from bft.testing import ServiceHarness
 from bft_bench.faults import CRASH, Fault
+from tests.helpers.repository import ROOT
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = ROOT / "docs"
 TUTORIALS = [DOCS / "coding" / "own-services.md", DOCS / "coding" / "changing-a-service.md"]
 
 

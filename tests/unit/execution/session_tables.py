@@ -6,7 +6,7 @@ from bft.execution.sessions import Session, Sessions
 from bft.governance.ports import CertifiedClient
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from tests.consensus.paper.stage import CLIENT
+from tests.helpers.consensus.stage import CLIENT
 
 CERTIFIED = CertifiedClient("x", b"the CA's key", 2**158 + 1)
 

@@ -14,7 +14,7 @@ from bft.protocol.parameters import Parameters
 from bft.protocol.rules.prices import SMALL
 from bft.service import ApplicationError, Context, StateMachine
 from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_name
-from tests.unit.consensus.requests import SESSION, operation, register
+from tests.helpers.consensus.requests import SESSION, operation, register
 
 HOG, ADA, BOB = CLIENTS = [bytes([value]) * 32 for value in (1, 2, 3)]
 NOT_SMALL = [b"work", b"work and catch", b"long result"]

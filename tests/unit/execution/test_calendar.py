@@ -14,7 +14,7 @@ from bft.service import operation as marked
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
 
 BEGIN_NS = 10**18
 

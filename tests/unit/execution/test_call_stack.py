@@ -13,9 +13,9 @@ from bft.protocol.contract.results import NotOk, decode_result
 from bft.protocol.messages import Batch
 from bft.protocol.rules.limits import CALL_DEPTH_MAX
 from bft.service import Context, ReadContext, StateMachine
-from tests.consensus.paper.stage import Stage
-from tests.helpers.checkpoints import blocks_at
-from tests.unit.consensus.requests import operation, outcomes, register
+from tests.helpers.consensus.requests import operation, outcomes, register
+from tests.helpers.consensus.stage import Stage
+from tests.helpers.execution.checkpoints import blocks_at
 
 
 class Nested(StateMachine):

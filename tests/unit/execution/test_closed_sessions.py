@@ -10,7 +10,7 @@ from bft.execution.sessions import Session, Sessions
 from bft.kv import KeyValue
 from bft.protocol.messages import NO_OP, ReplyStatus, Request, RequestKind
 from bft.protocol.rules.versions import NEWEST
-from tests.golden.executions.script import KEYS, Script
+from tests.helpers.execution.script import KEYS, Script
 from tests.unit.execution.session_tables import CERTIFIED, execute, opened, register, request, table
 
 LIMITS = {"sessions_max": 5, "sessions_per_client_max": 3}

@@ -20,7 +20,7 @@ from bft.protocol.messages import (
     Proposal,
 )
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
-from tests.consensus.paper.stage import TENANT, Stage, rejections, sent
+from tests.helpers.consensus.stage import TENANT, Stage, rejections, sent
 
 
 @pytest.fixture

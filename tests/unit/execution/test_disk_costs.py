@@ -13,8 +13,8 @@ from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_certificate
 from bft.state.blocks import Blocks
 from bft.state.overlay import Overlay
 from bft.state.working_tree import WorkingTree
-from tests.consensus.paper.stage import CLIENT
-from tests.unit.consensus.requests import operation
+from tests.helpers.consensus.requests import operation
+from tests.helpers.consensus.stage import CLIENT
 
 BEGIN_NS = 10**18
 LARGE = 500_000

@@ -13,7 +13,7 @@ from bft.governance.policy import Policy
 from bft.protocol.messages import Batch
 from bft.protocol.parameters import SECOND, Parameters
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
 
 BEGIN_NS = 10**18
 MANY = [b"many/%03d" % number for number in range(120)]

@@ -14,7 +14,7 @@ from bft.protocol.rules.limits import EVENT_DATA_BYTES_MAX, TOPIC_BYTES_MAX
 from bft.service import ApplicationError, Context
 from bft.testing import ServiceHarness
 from bft.testing.harness import SECOND, grant
-from tests.helpers.emitter import KEPT_S, Emitter
+from tests.helpers.services.emitter import KEPT_S, Emitter
 
 TWO_EVENTS = 1100  # enough bytes for two small events, but not for three
 

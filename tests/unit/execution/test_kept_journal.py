@@ -11,7 +11,7 @@ from bft.journal.segments import NotKept
 from bft.journal.sizes import UNLIMITED_BYTES
 from bft.sim.machine.journal import MemoryJournal
 from bft_crypto import merkle
-from tests.unit.journal.written import INTERVAL, Written
+from tests.helpers.execution.written import INTERVAL, Written
 
 BLOCK = 4096  # more than a segment of small requests
 

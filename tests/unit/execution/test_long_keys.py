@@ -13,7 +13,7 @@ from bft.protocol.rules.versions import NEWEST, RULES
 from bft.state import path_work, working_tree
 from bft.state.blocks import Blocks
 from bft.state.system_records import SystemRecord
-from tests.helpers.checkpoints import blocks_at, content_at
+from tests.helpers.execution.checkpoints import blocks_at, content_at
 from tests.unit.kv.kv_client import Client
 
 GROUPS = 500

@@ -13,7 +13,7 @@ from bft.protocol.parameters import Parameters
 from bft.protocol.rules.prices import SMALL, VERSION_3
 from bft.service import OPERATION_WORK_MAX, Context, ReadContext, Service, StateMachine, typed
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
 
 BEGIN_NS = 10**18
 

@@ -5,7 +5,7 @@ from bft.common.codec.signer import KeySigner
 from bft.protocol.messages import Batch
 from bft.protocol.parameters import SECOND
 from bft.protocol.rules.versions import NEWEST
-from tests.golden.executions.script import DOMAIN, KEYS, START_NS, Script
+from tests.helpers.execution.script import DOMAIN, KEYS, START_NS, Script
 
 
 def test_an_outcome_keeps_the_client_name_and_the_original_batch_time() -> None:

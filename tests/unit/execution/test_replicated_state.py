@@ -7,7 +7,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from hashlib import sha256
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -28,8 +27,9 @@ from bft.state.nodes import is_record, names_in
 from bft.state.system_records import SystemRecord
 from bft.state.transfer import TOP
 from bft.state.tree_keys import application_key
-from tests.helpers.checkpoints import blocks_at, content_at
-from tests.helpers.restored import snapshot_of
+from tests.helpers.execution.checkpoints import blocks_at, content_at
+from tests.helpers.execution.restored import snapshot_of
+from tests.helpers.repository import ROOT
 
 CLIENT = b"\x07" * 32
 LONG = b"long" * 200  # large enough to be stored in its own block
@@ -691,7 +691,7 @@ print(b"".join(results).hex())
 
 
 def test_the_same_history_gives_the_same_bytes_under_every_hash_seed():
-    root = Path(__file__).parents[3]
+    root = ROOT
     outputs = {
         subprocess.run(
             [sys.executable, "-c", _HISTORY],

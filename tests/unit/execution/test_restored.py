@@ -6,7 +6,7 @@ from bft import kv
 from bft.protocol.contract.results import NotOk
 from bft.protocol.contract.wording import SENTENCES
 from bft.protocol.rules.refusals import RefusalKind
-from tests.helpers.checkpoints import blocks_at, restored_blocks
+from tests.helpers.execution.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
 NOW_NS = 1_800_000_000 * SECOND

@@ -11,8 +11,8 @@ from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
 from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
 from bft.protocol.rules.prices import SMALL
 from bft.state.system_records import SystemRecord
-from tests.consensus.paper.stage import TENANT, Stage, sent
-from tests.unit.consensus.requests import operation, outcomes, register
+from tests.helpers.consensus.requests import operation, outcomes, register
+from tests.helpers.consensus.stage import TENANT, Stage, sent
 
 
 def results_of_a_bundle_of_gets(count: int) -> tuple[Stage, list[Any]]:

@@ -6,8 +6,8 @@ from bft.execution import rights
 from bft.governance.policy import Policy
 from bft.kv.encoding import encode_status
 from bft.service import Context, ReadContext, Service, operation, query
-from tests.unit.governance.consortium import GovernedCluster, code
-from tests.unit.ops.journaled import typed
+from tests.helpers.execution.consortium import GovernedCluster, code
+from tests.helpers.execution.journaled import typed
 
 ON = ("access-control",)
 ROLE = ON, ("role", "teller"), ("grant", "north/*", "teller")

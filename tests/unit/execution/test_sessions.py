@@ -14,8 +14,8 @@ from bft.kv import KeyValue
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.state.system_records import SystemRecord
-from tests.consensus.paper.stage import CLIENT, TENANT, Stage
-from tests.unit.consensus import requests
+from tests.helpers.consensus import requests
+from tests.helpers.consensus.stage import CLIENT, TENANT, Stage
 from tests.unit.execution.session_tables import CERTIFIED, execute, opened, register, request, table
 
 LARGEST = 2**64 - 1

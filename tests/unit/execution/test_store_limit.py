@@ -7,7 +7,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy
 from bft.protocol.contract.results import NotOk
 from bft.protocol.rules.limits import STORE_BYTES_MAX, STORE_LIMIT_MAX
-from tests.helpers.checkpoints import blocks_at, restored_blocks
+from tests.helpers.execution.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
 NO_SPACE = NotOk("no_space", "the store is full: delete some data, or raise its limit in the policy")

@@ -3,7 +3,7 @@
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.parameters import SECOND
 from bft.service import Context, ReadStore, StateMachine
-from tests.helpers.checkpoints import blocks_at
+from tests.helpers.execution.checkpoints import blocks_at
 
 
 class Alarm(StateMachine):

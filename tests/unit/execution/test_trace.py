@@ -4,8 +4,8 @@ import pytest
 
 from bft.execution.trace import BatchTrace, Tracer, first_difference
 from bft.service import Context, StateMachine
-from tests.consensus.paper.stage import Stage
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
+from tests.helpers.consensus.stage import Stage
 
 
 class Scribe(StateMachine):

@@ -20,8 +20,8 @@ from bft.protocol.rules.versions import NEWEST, RULES
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.state.system_records import SystemRecord
 from bft.state.tree_keys import application_key
-from tests.golden.executions.script import Script
-from tests.helpers.checkpoints import content_at
+from tests.helpers.execution.checkpoints import content_at
+from tests.helpers.execution.script import Script
 
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
 RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max

@@ -8,9 +8,9 @@ import ngh2
 
 from bft.gateways.etcd import messages as m
 from bft.gateways.etcd import watches
-from tests.e2e.harness import ENVIRONMENT
-from tests.integration.fake_replicas import until
-from tests.unit.gateways.etcd.served import framed, http2_client, served
+from tests.helpers.etcd.served import framed, http2_client, served
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.processes.cluster import ENVIRONMENT
 
 # Runs in a process of its own, because the collector's decisions depend on all other objects.
 CHURN = """

@@ -16,9 +16,9 @@ from bft.gateways import limits
 from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft_crypto.ca import CertificateAuthority
-from tests.integration.fake_replicas import until
+from tests.helpers.etcd.served import free_address
+from tests.helpers.nodes.fake_replicas import until
 from tests.unit.gateways.etcd.certificates import credentials_for, written
-from tests.unit.gateways.etcd.served import free_address
 
 SO_ATTACH_FILTER = 26
 BPF_RET = 6

@@ -24,8 +24,8 @@ from bft.gateways.etcd.routes import routes_of
 from bft.gateways.http import run as http_gateway
 from bft.gateways.local_users import LocalUsers
 from bft.gateways.socket_owners import peer_uid
-from tests.unit.gateways.etcd.cluster import HarnessCluster, gateway_on
-from tests.unit.gateways.etcd.served import free_address, status_of
+from tests.helpers.etcd.cluster import HarnessCluster, gateway_on
+from tests.helpers.etcd.served import free_address, status_of
 
 OTHER = os.geteuid() + 4321
 ADVICE = f"--admit-user {OTHER}"

@@ -16,7 +16,7 @@ from bft.gateways.rights import OwnRights
 from bft.gateways.shared_read import SharedRead
 from bft.protocol.contract.users import for_user
 from bft.protocol.rules.limits import USER_ROLES_MAX
-from tests.unit.gateways.etcd.cluster import HarnessCluster
+from tests.helpers.etcd.cluster import HarnessCluster
 
 LARGE = bytes(5000)
 

@@ -8,9 +8,9 @@ from bft.protocol.messages import (
     RequestKind,
 )
 from bft.sim.signatures.symbolic import symbolic_change
-from tests.consensus.paper.stage import Stage
-from tests.helpers.symbolic_proposals import symbolic_proposal
-from tests.unit.consensus.requests import operation
+from tests.helpers.consensus.requests import operation
+from tests.helpers.consensus.stage import Stage
+from tests.helpers.consensus.symbolic_proposals import symbolic_proposal
 
 EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
 CHANGE = symbolic_change()

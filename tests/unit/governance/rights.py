@@ -10,7 +10,7 @@ from bft.kv import (
 from bft.protocol.contract.results import Ok
 from bft.protocol.messages import RequestKind
 from bft.service import StateMachine
-from tests.unit.governance.consortium import GovernedCluster, code, revocations, serial_of
+from tests.helpers.execution.consortium import GovernedCluster, code, revocations, serial_of
 
 ENABLED = ("access-control",)
 RULES: tuple[Rule, ...] = (

@@ -42,7 +42,7 @@ from bft.protocol.messages import RequestKind
 from bft.protocol.rules.refusals import RefusalKind
 from bft.service import Context, ReadStore, StateMachine
 from bft_crypto.certificates import InvalidCertificate, verify_certificate
-from tests.unit.governance.consortium import GovernedCluster, certificate, code
+from tests.helpers.execution.consortium import GovernedCluster, certificate, code
 from tests.unit.governance.rights import ENABLED, RULES, with_rights
 
 NAMES = ("nobody", "reader", "writer", "owner", "neighbour", "revoked", "barred", "expired", "admin")

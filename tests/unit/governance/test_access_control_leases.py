@@ -4,7 +4,7 @@ import pytest
 
 from bft import kv
 from bft.protocol.contract.results import NotOk, Ok
-from tests.unit.governance.consortium import GovernedCluster, code
+from tests.helpers.execution.consortium import GovernedCluster, code
 from tests.unit.governance.rights import with_rights
 from tests.unit.kv.kv_client import Client
 

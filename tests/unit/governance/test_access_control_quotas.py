@@ -7,7 +7,7 @@ import pytest
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.results import NotOk, Ok, decode_result
-from tests.helpers.checkpoints import blocks_at
+from tests.helpers.execution.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
 KEY_COSTS = 512 + 2  # overhead per key: memory, and the key space and table prefixes

@@ -11,7 +11,7 @@ from bft.protocol.messages import RequestKind
 from bft.protocol.rules.versions import NEWEST
 from bft.state.store import SystemRecords
 from bft.state.system_records import SystemRecord
-from tests.unit.governance.consortium import GovernedCluster, code, revocations
+from tests.helpers.execution.consortium import GovernedCluster, code, revocations
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from bft.protocol.quorum import Quorums
 from bft_crypto.ca import _self_signed
 from bft_crypto.certificates import read_authority
 from bft_crypto.signatures import Domain
-from tests.unit.governance.consortium import FOUR, approval, approved, authority, card, founded, key_of, offer
+from tests.helpers.execution.consortium import FOUR, approval, approved, authority, card, founded, key_of, offer
 
 
 @pytest.fixture

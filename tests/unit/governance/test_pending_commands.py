@@ -20,7 +20,7 @@ from bft.protocol.rules.versions import NEWEST
 from bft.state.system_records import SystemRecord
 from bft_crypto.certificates import Role, der_of_pem
 from bft_crypto.signatures import Domain
-from tests.unit.governance.consortium import (
+from tests.helpers.execution.consortium import (
     DAY_NS,
     FOUR,
     GovernedCluster,

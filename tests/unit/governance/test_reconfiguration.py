@@ -24,8 +24,8 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Beginning
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from bft.state.system_records import SEQ, SystemRecord
-from tests.consensus.paper.stage import TENANT, Stage, executed, sent
-from tests.unit.consensus.requests import outcomes, register
+from tests.helpers.consensus.requests import outcomes, register
+from tests.helpers.consensus.stage import TENANT, Stage, executed, sent
 from tests.unit.governance.reconfigurations import CHANGE, change, over, put
 
 

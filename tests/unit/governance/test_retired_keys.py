@@ -30,9 +30,9 @@ from bft.protocol.messages import (
 from bft.protocol.rules.versions import NEWEST, RULES
 from bft.storage import backup
 from bft_crypto import merkle
+from tests.helpers.execution.consortium import FOUR, RESTORE, founded
+from tests.helpers.execution.retired_keys import KEYS, STATE, certified, replaced
 from tests.unit.client.world import KEY, SESSION, outcome_of
-from tests.unit.governance.consortium import FOUR, RESTORE, founded
-from tests.unit.governance.retired_keys import KEYS, STATE, certified, replaced
 
 
 class Forger:

@@ -10,7 +10,7 @@ from bft.governance.roll_call import Spans
 from bft.ops.descriptions.commands import state
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND, Parameters
-from tests.unit.governance.consortium import DAY_NS, FOUR, GovernedCluster, card, code, founded
+from tests.helpers.execution.consortium import DAY_NS, FOUR, GovernedCluster, card, code, founded
 
 ADMISSION = MemberChange(3, card=card("centre", "new"))
 LENGTH_NS, AGE_NS_MAX = Spans.of(Parameters(n=4))

@@ -28,11 +28,11 @@ from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
 from bft.protocol.rules.versions import NEWEST, OLDEST, RULES
 from bft.service import Context, StateMachine
-from tests.consensus.paper.stage import TENANT, Stage, rejections, sent
-from tests.helpers.checkpoints import blocks_at, restored_blocks
-from tests.helpers.symbolic_proposals import symbolic_proposal
-from tests.unit.consensus.requests import SESSION, operation, outcomes, register
-from tests.unit.governance.consortium import code
+from tests.helpers.consensus.requests import SESSION, operation, outcomes, register
+from tests.helpers.consensus.stage import TENANT, Stage, rejections, sent
+from tests.helpers.consensus.symbolic_proposals import symbolic_proposal
+from tests.helpers.execution.checkpoints import blocks_at, restored_blocks
+from tests.helpers.execution.consortium import code
 
 EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
 FIRST = Versions(OLDEST, 1)

@@ -12,9 +12,9 @@ from bft.protocol.messages import Batch, ReplyStatus
 from bft.protocol.parameters import SECOND, Beginning
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from bft_crypto import merkle
-from tests.helpers.emitter import Emitter
-from tests.unit.consensus.requests import register
-from tests.unit.journal.written import Written
+from tests.helpers.consensus.requests import register
+from tests.helpers.execution.written import Written
+from tests.helpers.services.emitter import Emitter
 
 
 def continued(written: Written, snapshot, seq: int) -> tuple[BatchExecutor, list[bytes]]:

@@ -9,7 +9,7 @@ from bft.governance.policy import Policy, Rule
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.service import CLOCK_ERROR_NS
 from bft.state.tree_keys import application_key
-from tests.helpers.checkpoints import content_at
+from tests.helpers.execution.checkpoints import content_at
 
 SECOND = 10**9
 EXPIRED_A_BATCH = 256  # keys and leases that the service removes at the beginning of a batch

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.ops.journaled import PAYMENTS, Patch
+from tests.helpers.execution.journaled import PAYMENTS, Patch
 
 
 @pytest.fixture

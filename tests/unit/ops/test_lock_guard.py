@@ -10,8 +10,9 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops.lock_guard import GuardedCommand, now_s
+from tests.helpers.repository import ROOT
 
-ENVIRONMENT = os.environ | {"PYTHONPATH": str(Path(__file__).parents[3])}
+ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}
 KILLED = 128 + signal.SIGKILL
 
 

@@ -10,7 +10,7 @@ from bft.releases.importer import loaded
 from bft.releases.inspection import inspect_release
 from bft.releases.release import Release
 from bft.testing import ServiceHarness, check_declarations
-from tests.unit.ops.journaled import bft
+from tests.helpers.execution.journaled import bft
 
 SERVICE = "kiosk:Kiosk"
 SOURCE = """

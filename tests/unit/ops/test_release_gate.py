@@ -6,7 +6,7 @@ from bft.common.config.cluster import KEY_VALUE
 from bft.governance.releases import ReleaseCommand
 from bft.governance.versions import Versions
 from bft.ops.releases import premature
-from tests.unit.ops.reports import down, up
+from tests.helpers.status.reports import down, up
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from bft.releases.importer import loaded
 from bft.releases.kept import keep
 from bft.releases.release import Release
 from bft.service import StateMachine
-from tests.unit.governance.statements import say
-from tests.unit.ops.journaled import Journaled, of_service, typed
+from tests.helpers.execution.journaled import Journaled, of_service, typed
+from tests.helpers.execution.statements import say
 
 _SERVICE = "till:Till"
 _SOURCE = """

@@ -5,7 +5,7 @@ import pytest
 from bft.protocol.cost import SESSIONLESS_MAX, ExpectedCosts, declared, pace_ns, surplus
 from bft.protocol.parameters import SECOND
 from bft.protocol.rules.prices import SMALL
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
 
 TIMEOUT_NS = 2 * SECOND
 ALICE, BOB = b"a" * 32, b"b" * 32

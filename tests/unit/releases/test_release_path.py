@@ -19,7 +19,7 @@ from bft.releases.search_path import (
     is_part_of_python,
     isolated_environment,
 )
-from tests.unit.ops.journaled import bft
+from tests.helpers.execution.journaled import bft
 
 SERVICE = "till:Till"
 TILL = "from bft.service import Service\nclass Till(Service): ...\n"

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import ENVIRONMENT
+from tests.helpers.processes.cluster import ENVIRONMENT
 
 REPLICA = """
 import sys

@@ -10,8 +10,8 @@ from bft.governance.policy import Policy
 from bft.replica.node import Node
 from bft.service import Context, StateMachine
 from bft.storage.recent_results import RecentResults
-from tests.consensus.paper.stage import Stage
-from tests.unit.consensus.requests import operation, register
+from tests.helpers.consensus.requests import operation, register
+from tests.helpers.consensus.stage import Stage
 
 
 class Stamps(StateMachine):

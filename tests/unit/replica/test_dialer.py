@@ -10,8 +10,8 @@ from bft.common.config import Address
 from bft.common.net.connection import ConnectionSettings
 from bft.replica.dialer import BACKOFF_MAX_S, BACKOFF_MIN_S, Dialer
 from bft.replica.warning_log import WarningLog
-from tests.integration.harness import make_cluster, replica_config, replica_identity
-from tests.integration.rude_server import rude_server
+from tests.helpers.nodes.cluster import make_cluster, replica_config, replica_identity
+from tests.helpers.nodes.rude_server import rude_server
 from tests.unit.common.net.hellos import hello_of
 
 

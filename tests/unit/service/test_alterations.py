@@ -22,7 +22,7 @@ from bft.protocol.values.declarations import changes_between, conflicts_between,
 from bft.protocol.values.names import EVERY
 from bft.service import ApplicationError
 from bft.testing import ServiceHarness, check_declarations
-from tests.unit.service.lending import first, second
+from tests.helpers.services.lending import first, second
 from tests.unit.service.versioned import module_of, release
 
 FEE = Decimal("1.25")

@@ -22,8 +22,8 @@ from bft.protocol.contract.users import for_user
 from bft.protocol.values.table_calls import ARGUMENTS, GET, LIST, PAGE
 from bft.service import Context, Service, StateMachine, Table, operation, table_queries
 from bft.testing.harness import set_version
-from tests.golden.executions.table_reads import DAMAGED, POLICY, SCALARS, Yard
-from tests.golden.executions.transcript import Transcript
+from tests.helpers.execution.transcript import Transcript
+from tests.helpers.services.yard import DAMAGED, POLICY, SCALARS, Yard
 
 CRATES = encode_query(PAGE, table="crates")
 

@@ -19,7 +19,7 @@ from bft.service import (
     query,
 )
 from bft.testing import ServiceHarness
-from tests.helpers.registry import Item, Registry
+from tests.helpers.services.registry import Item, Registry
 
 
 def refusal(send: Callable[..., object], /, *arguments: object, **named: object) -> tuple[str, str]:

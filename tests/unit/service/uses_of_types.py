@@ -10,7 +10,7 @@ from bft.common.proofs.receipt import Receipt
 from bft.service import Context, ReadContext, TopicEvent, operation, query
 from bft.sync import SyncClient
 from bft.testing import ServiceHarness
-from tests.helpers.registry import Item, Registry
+from tests.helpers.services.registry import Item, Registry
 
 
 async def with_the_sdk(client: bft.Client) -> None:

@@ -7,7 +7,7 @@ import pytest
 from bft.state.store import Store, SystemRecords
 from bft.state.system_records import SystemRecord
 from bft.state.tree_keys import system_key
-from tests.helpers.restored import restored_content
+from tests.helpers.execution.restored import restored_content
 
 WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_OFFSETS, SystemRecord.JOURNAL_FOLLOWS)
 

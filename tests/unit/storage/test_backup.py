@@ -20,7 +20,7 @@ from bft.state.tree_keys import application_key, system_key
 from bft.storage import backup
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
-from tests.helpers.restored import snapshot_of
+from tests.helpers.execution.restored import snapshot_of
 
 KEYS = [PrivateKey(bytes(31) + bytes([i + 1])) for i in range(4)]
 DOMAIN = Domain("c", 0)

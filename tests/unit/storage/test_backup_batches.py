@@ -11,7 +11,7 @@ from bft.errors import VerificationFailed
 from bft.protocol import messages as m
 from bft.storage import backup
 from bft.storage.backup import LaterBatch, PreparedBatch
-from tests.unit.storage.certified_batches import CONFIG, EPOCHS, committed, prepared
+from tests.helpers.execution.certified_batches import CONFIG, EPOCHS, committed, prepared
 
 
 def verified(path: Path, batch: LaterBatch) -> backup.Backup:

@@ -9,9 +9,9 @@ from bft.storage.data_copy import copy_state
 from bft.storage.row_reader import RowReader
 from bft.storage.snapshot import SnapshotStore
 from bft.storage.wal_format import Identity
-from tests.helpers.restored import snapshot_of
-from tests.unit.governance.consortium import FOUR, founded
-from tests.unit.governance.retired_keys import certified
+from tests.helpers.execution.consortium import FOUR, founded
+from tests.helpers.execution.restored import snapshot_of
+from tests.helpers.execution.retired_keys import certified
 
 CONFIG = founded(*FOUR)
 

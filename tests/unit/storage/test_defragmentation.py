@@ -14,7 +14,7 @@ from bft.storage import defragmentation
 from bft.storage.block_format import HEAD
 from bft.storage.defragmentation import NotDefragmented
 from bft.storage.snapshot import SnapshotStore
-from tests.unit.storage.snapshots import before_each_commit, opened
+from tests.helpers.execution.snapshots import before_each_commit, opened
 
 ROWS = 600
 

@@ -15,9 +15,9 @@ from bft.storage.directory import begin
 from bft.storage.disk_space import RESERVE, DiskFull, DiskSpace
 from bft.storage.records import WalEntry, encode_record
 from bft.storage.snapshot import report_damage, salvage_if_reported
+from tests.helpers.execution.snapshots import content, flip_last_byte_of, opened, save, snapshot_in
+from tests.helpers.processes.full_disks import fill
 from tests.unit.storage.directories import commit, open_directory
-from tests.unit.storage.full_disks import fill
-from tests.unit.storage.snapshots import content, flip_last_byte_of, opened, save, snapshot_in
 
 MEGABYTE = 1 << 20
 

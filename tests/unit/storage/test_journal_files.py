@@ -15,7 +15,7 @@ from bft.protocol.parameters import Parameters
 from bft.storage.directory import DataDirectory, begin
 from bft.storage.journal import JOURNAL, JournalDirectory, JournalWriter, give_way
 from bft.storage.wal_format import Identity
-from tests.unit.journal.written import INTERVAL, Written
+from tests.helpers.execution.written import INTERVAL, Written
 
 
 def test_a_journal_reader_sees_only_sealed_segments(tmp_path):

@@ -7,7 +7,7 @@ import pytest
 from bft.execution.own_release import Inherited, OwnOverride, OwnRelease
 from bft.protocol.values.declarations import declarations_of
 from bft.storage.release_note import FILE_NAME, Declared, ReleaseNote
-from tests.helpers.registry import Registry
+from tests.helpers.services.registry import Registry
 
 FOUNDED = ReleaseNote().after(0, ("a",))
 

@@ -21,8 +21,8 @@ from bft.storage.block_file import BlockFile
 from bft.storage.disk_space import DiskSpace
 from bft.storage.salvage import Reading, read_all
 from bft.storage.snapshot import report_damage, salvage_if_reported
-from tests.helpers.restored import snapshot_of
-from tests.unit.storage.snapshots import (
+from tests.helpers.execution.restored import snapshot_of
+from tests.helpers.execution.snapshots import (
     FIRST,
     SECOND,
     before_each_commit,
@@ -134,7 +134,7 @@ def test_a_failure_to_open_the_state_is_not_mistaken_for_damage(store, tmp_path,
 OPEN_WITH_LITTLE_MEMORY = """
 import resource, sys
 from pathlib import Path
-from tests.unit.storage.snapshots import FIRST, content, opened
+from tests.helpers.execution.snapshots import FIRST, content, opened
 from bft.errors import EnvironmentFailure
 used = int(Path("/proc/self/statm").read_text().split()[0]) << 12
 outcomes = set()
@@ -182,7 +182,7 @@ import os, random, sys
 from pathlib import Path
 from bft.errors import BftError
 from bft.state.blocks import StateDamage
-from tests.unit.storage.snapshots import FIRST, SECOND, content, opened
+from tests.helpers.execution.snapshots import FIRST, SECOND, content, opened
 file = Path(sys.argv[1], "state", sys.argv[2])
 whole = file.read_bytes()
 chance = random.Random(1)

@@ -16,7 +16,7 @@ from bft.storage.records import RecordType, WalEntry, still_needed
 from bft.storage.wal import FileWal
 from bft.storage.wal_format import PAGE, GroupKind, Identity, Key, encode_group, read_content
 from bft.storage.wal_segments import load
-from tests.integration.fake_replicas import until
+from tests.helpers.nodes.fake_replicas import until
 
 OURS = Identity("c", 1)
 SMALL = 8 * PAGE

@@ -6,7 +6,7 @@ import pytest
 
 from bft.service import ApplicationError, Context, Service, Table, operation, timer
 from bft.testing import ServiceHarness
-from tests.golden.executions.table_reads import Yard
+from tests.helpers.services.yard import Yard
 
 
 class Alarm(Service):

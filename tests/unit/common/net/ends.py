@@ -11,7 +11,7 @@ from bft.common.net.connection import ConnectionSettings, Frames, TlsConnection
 from bft.common.net.listener import Listener
 from bft.common.net.tcp import listen
 from bft_crypto import tls
-from tests.integration.harness import replica_config, replica_identity
+from tests.helpers.nodes.cluster import replica_config, replica_identity
 from tests.unit.common.codec.later_forms import SHORT_NEW_VIEW_BOUND
 
 NEW = ("bft/15", "bft/14")  # a release that has the forms of `later_forms`

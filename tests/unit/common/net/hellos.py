@@ -6,7 +6,7 @@ from bft.common.codec import Hello, encode_frame
 from bft.common.config import load_cluster
 from bft.common.config.first_values import first_values
 from bft_crypto.certificates import Role
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     replica_identity,
 )
 

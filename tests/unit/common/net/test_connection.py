@@ -40,9 +40,7 @@ from bft.replica.node import Node
 from bft_crypto import asn1, tls
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
-from tests.campaigns.attacks.records import RawTls
-from tests.integration.fake_replicas import until
-from tests.integration.harness import (
+from tests.helpers.nodes.cluster import (
     give_new_key,
     home_of,
     identity_of,
@@ -51,7 +49,9 @@ from tests.integration.harness import (
     replica_identity,
     running,
 )
-from tests.integration.proxy import proxy
+from tests.helpers.nodes.fake_replicas import until
+from tests.helpers.nodes.proxy import proxy
+from tests.helpers.nodes.raw_tls import RawTls
 from tests.unit.common.net.hellos import CLUSTER, hello_of
 from tests.unit.crypto.impersonation import CLAIMS, impersonation
 

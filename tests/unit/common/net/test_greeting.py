@@ -15,7 +15,7 @@ from bft.governance.versions import Versions
 from bft.protocol.parameters import Parameters
 from bft.sim.signatures.symbolic import symbolic_replica
 from bft_crypto.certificates import Role
-from tests.unit.governance.consortium import FOUR, card, founded, offer
+from tests.helpers.execution.consortium import FOUR, card, founded, offer
 
 CLUSTER = replace(founded(*FOUR, threshold=3), parameters=Parameters(n=4), service_options={"history_seconds": 1})
 

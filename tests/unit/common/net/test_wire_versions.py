@@ -15,8 +15,8 @@ from bft.common.codec import MessageType, encode_frame
 from bft.common.codec.signer import KeySigner
 from bft.common.config import Address
 from bft.protocol.messages import FetchBatches
-from tests.integration.fake_replicas import until
-from tests.integration.harness import identity_of, make_cluster, replica_config, running
+from tests.helpers.nodes.cluster import identity_of, make_cluster, replica_config, running
+from tests.helpers.nodes.fake_replicas import until
 from tests.unit.common.codec.later_forms import SHORT_NEW_VIEW_BOUND, ShortNewView, add_later_forms
 from tests.unit.common.net.ends import NEW, RELEASE_0_4, RELEASE_0_5, WITHOUT_ALPN, End
 

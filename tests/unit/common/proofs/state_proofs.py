@@ -6,7 +6,7 @@ from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.protocol.parameters import Parameters
 from bft.state.snapshot import Snapshot
 from bft.state.tree_keys import application_key, system_key
-from tests.helpers.restored import snapshot_of
+from tests.helpers.execution.restored import snapshot_of
 from tests.unit.client.world import REPLICA_KEYS, cluster_of
 
 CLUSTER = cluster_of(Parameters(n=4))

@@ -10,7 +10,7 @@ from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.governance.pending_commands import CommandKind, PendingCommand
-from tests.unit.common.proofs.epochs import FOUR, SEQUENCE, ClusterWithKeys
+from tests.helpers.proofs.epochs import FOUR, SEQUENCE, ClusterWithKeys
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from bft.common.proofs.journal import validate_entry, verify_batch, verify_check
 from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories
 from bft.errors import VerificationFailed
 from bft.journal.entries import JournalEntry
-from tests.helpers.archives import History, make_world
+from tests.helpers.execution.archives import History, make_world
 
 
 @pytest.fixture(scope="module")

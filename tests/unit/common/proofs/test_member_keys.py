@@ -11,7 +11,7 @@ from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, der_of_pem, pem_of
 from bft_crypto.cutoffs import Validity
 from bft_crypto.keys import PrivateKey
-from tests.integration.harness import home_of, make_cluster
+from tests.helpers.nodes.cluster import home_of, make_cluster
 from tests.unit.crypto.impersonation import CLAIMS, impersonation
 
 DAY_NS = 86_400 * 10**9

@@ -4,7 +4,7 @@ from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.receipt import calls_of
 from bft.journal.entries import JournalEntry
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, RequestKind
-from tests.unit.common.proofs.vectors import PUT, STORED, Consortium
+from tests.helpers.proofs.vectors import PUT, STORED, Consortium
 
 
 def test_only_executed_calls_and_queries_from_the_given_client_are_selected(tmp_path):

@@ -1,15 +1,14 @@
 """The example in docs/reference/files.md is the file that the code writes."""
 
-from pathlib import Path
-
 from bft import kv
 from bft.common.proofs.envelope import FILE_BYTES_MAX
 from bft.common.proofs.receipt import Receipt
 from bft.protocol.contract.results import Ok, encode_ok
+from tests.helpers.repository import ROOT
 from tests.unit.client.world import signed_request
 from tests.unit.common.proofs.receipts import CLUSTER, receipt_of
 
-DOCUMENT = (Path(__file__).parents[4] / "docs" / "reference" / "files.md").read_text()
+DOCUMENT = (ROOT / "docs" / "reference" / "files.md").read_text()
 
 
 def example() -> bytes:

@@ -10,8 +10,8 @@ import pytest
 from bft import kv
 from bft.errors import ExitCode
 from bft.protocol.contract.results import encode_error, encode_ok
-from tests.unit.common.proofs.vectors import PUT, Consortium
-from tests.unit.common.proofs.verifiers import by_bft, by_page, verify
+from tests.helpers.proofs.vectors import PUT, Consortium
+from tests.helpers.proofs.verifiers import by_bft, by_page, verify
 
 VALUES: list[Any] = [
     *[0, -1, 2**53 + 1, 2**64 - 1, -(2**63), True, None, 1.5, float("nan"), "", "\ufeff\x1b", b"", b"\xff"],

@@ -12,7 +12,7 @@ from bft.common.proofs.state_proof import ProvenState, StateProof
 from bft.errors import VerificationFailed
 from bft.protocol.parameters import Parameters
 from bft.state.tree_keys import application_key
-from tests.helpers.restored import snapshot_of
+from tests.helpers.execution.restored import snapshot_of
 from tests.unit.client.world import cluster_of
 from tests.unit.common.proofs.state_proofs import CLOCK, CLUSTER, CONTENT, PROOF, STATE, TIME_NS, certificate, proof_of
 

@@ -18,9 +18,9 @@ from bft.protocol.contract.results import encode_ok
 from bft.protocol.parameters import Parameters
 from bft_crypto.digests import sha256
 from tests.helpers.programs import need
-from tests.unit.common.proofs.chromium import Tab, chromium
-from tests.unit.common.proofs.vectors import PAID, Consortium, Vector, make_vectors, mended
-from tests.unit.common.proofs.verifiers import PAGE, Verdict, by_bft, by_page, in_node, verify, write
+from tests.helpers.proofs.chromium import Tab, chromium
+from tests.helpers.proofs.vectors import PAID, Consortium, Vector, make_vectors, mended
+from tests.helpers.proofs.verifiers import PAGE, Verdict, by_bft, by_page, in_node, verify, write
 
 
 def is_expected(vector: Vector, verdict: Verdict) -> bool:

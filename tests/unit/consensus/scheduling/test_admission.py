@@ -9,7 +9,7 @@ from bft.consensus.scheduling.request_pool import ENTRY_BYTES, RequestPool, size
 from bft.protocol.cost import Estimate
 from bft.protocol.parameters import MS, SECOND, Parameters
 from bft.protocol.rules.prices import SMALL
-from tests.unit.consensus.requests import operation
+from tests.helpers.consensus.requests import operation
 
 TIMEOUT_NS = 2 * SECOND
 LIMITS = Parameters(n=4, pending_bytes_max=8 * ENTRY_BYTES, pending_bytes_per_tenant_max=6 * ENTRY_BYTES)

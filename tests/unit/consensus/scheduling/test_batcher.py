@@ -10,7 +10,7 @@ from bft.protocol.cost import ExpectedCosts, declared
 from bft.protocol.messages import Authenticated, Request
 from bft.protocol.parameters import MS, SECOND, Parameters
 from bft.protocol.rules.prices import SMALL
-from tests.unit.consensus.requests import operation
+from tests.helpers.consensus.requests import operation
 
 TIMEOUT_NS = 2 * SECOND
 

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.consensus.scheduling.request_pool import ENTRY_BYTES, RequestPool
-from tests.unit.consensus.requests import operation
+from tests.helpers.consensus.requests import operation
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any
 
-from tests.unit.gateways.etcd.cluster import turns
+from tests.helpers.etcd.cluster import turns
 
 
 class Stream:

@@ -8,7 +8,7 @@ from bft.common.codec import Limits
 from bft.gateways.http.failures import HttpFailure
 from bft.gateways.http.tickets import Tickets
 from bft.protocol.parameters import Parameters
-from tests.unit.common.proofs.vectors import STORED, Consortium
+from tests.helpers.proofs.vectors import STORED, Consortium
 
 LIMITS = Limits.of(Parameters(n=4))
 TICKETS = Tickets(b"key")

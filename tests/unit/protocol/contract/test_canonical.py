@@ -3,7 +3,7 @@
 import pytest
 
 from bft.protocol.contract.canonical import dumps, loads, readable_call
-from tests.helpers.registry import Circle, Item, Place, Registry
+from tests.helpers.services.registry import Circle, Item, Place, Registry
 
 
 def test_every_type_encodes_to_the_documented_bytes():

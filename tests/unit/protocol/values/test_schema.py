@@ -11,7 +11,7 @@ import pytest
 from bft.protocol.values.codec import Codec
 from bft.protocol.values.schema import Mismatch, SchemaWriter, conform
 from bft.service import Meta, Record, since
-from tests.helpers.registry import Circle, Colour, Item, Name, Square
+from tests.helpers.services.registry import Circle, Colour, Item, Name, Square
 
 
 class Tree(Record):

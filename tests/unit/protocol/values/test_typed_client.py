@@ -17,7 +17,7 @@ from bft.protocol.values import newer_values, scalars
 from bft.protocol.values.codec import Codec
 from bft.protocol.values.newer_values import Unknown
 from bft.service import Meta, Record, calls, places, retired, since
-from tests.helpers.registry import Circle, Colour, Place, Size, Square
+from tests.helpers.services.registry import Circle, Colour, Place, Size, Square
 from tests.unit.protocol.values.typed_arguments import TYPES, operation_with
 
 Money = Annotated[Decimal, places(2, ge=0)]

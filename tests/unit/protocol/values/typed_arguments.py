@@ -5,7 +5,7 @@ from typing import Annotated, Any, Literal
 from hypothesis import strategies as st
 
 from bft.service import Meta, ReadContext, Service, query
-from tests.helpers.registry import Circle, Colour, Name, Place, Size, Square
+from tests.helpers.services.registry import Circle, Colour, Name, Place, Size, Square
 
 NUMBERS = st.sampled_from([-11, -10, 0, 1, 2, 3, 5, 1000, 1001, 2**63, -(2**64), 10**30]) | st.integers()
 WORDS = st.sampled_from(["", "a", "b", "a\n", "A", "é", "red", "circle", "square", "AA==", "AB==", "AA", "a" * 17])

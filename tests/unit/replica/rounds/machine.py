@@ -53,7 +53,7 @@ from bft.sim.signatures.symbolic import (
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.digests import sha256
 from bft_crypto.names import OWNER
-from tests.helpers.altered_reads import AlteredReads
+from tests.helpers.execution.altered_reads import AlteredReads
 
 _BEGINS_NS = 100 * SECOND
 

@@ -15,7 +15,7 @@ from bft.replica.rounds.accounts import CONNECTIONS, TENANTS_MAX
 from bft.replica.rounds.connections import CONNECTIONS_PER_CLIENT_MAX, EVICTED, REPLACED
 from bft.sim.signatures.symbolic import symbolic_client, symbolic_replica, symbolic_revocations
 from bft_crypto.certificates import Role
-from tests.unit.consensus.requests import operation
+from tests.helpers.consensus.requests import operation
 from tests.unit.replica.rounds.machine import Machine, Pipe
 
 QUERY = Query(1, (encode_get(b"key"),))

@@ -14,7 +14,7 @@ from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.replica.rounds.journal_fetch import ANSWER_NS, JournalFetch
 from bft.sim.machine.journal import MemoryJournal, journal_ports
 from bft.storage.journal import JournalWriter
-from tests.unit.journal.written import INTERVAL, Written
+from tests.helpers.execution.written import INTERVAL, Written
 from tests.unit.replica.rounds.machine import Machine
 
 REPEAT_NS = Thresholds().journal_repeat_ns

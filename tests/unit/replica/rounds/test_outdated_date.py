@@ -9,7 +9,7 @@ from bft.protocol.contract.results import DECLINED, encode_ok, has_code, is_ok
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.service import DENIED, StateMachine
-from tests.helpers.almanac import Almanac
+from tests.helpers.services.almanac import Almanac
 from tests.unit.replica.rounds.machine import Machine
 from tests.unit.replica.rounds.reading import prepare_a_batch
 

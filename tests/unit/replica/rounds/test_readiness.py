@@ -10,7 +10,7 @@ from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND, Thresholds
 from bft.protocol.rules.limits import VALID_NS_MAX
 from bft.sim.signatures.symbolic import symbolic_change, symbolic_replica
-from tests.helpers.symbolic_proposals import symbolic_proposal
+from tests.helpers.consensus.symbolic_proposals import symbolic_proposal
 from tests.unit.replica.rounds.machine import Machine
 
 REPEAT_NS = Thresholds().roll_call_repeat_ns

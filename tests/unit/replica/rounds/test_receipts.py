@@ -23,7 +23,7 @@ from bft.protocol.messages import Authenticated, Checkpoint, Request
 from bft.service import ReadContext
 from bft.sim.machine.journal import MemoryJournal, journal_ports
 from bft.sim.signatures.symbolic import symbolic_certificate
-from tests.helpers.emitter import Emitter
+from tests.helpers.services.emitter import Emitter
 from tests.unit.replica.rounds.machine import Machine
 
 INTERVAL = 4

@@ -1,0 +1,3 @@
+from tests.helpers.sql.fixtures import postgres, reports
+
+__all__ = ["postgres", "reports"]

@@ -1,0 +1,3 @@
+from tests.helpers.processes.fixtures import code
+
+__all__ = ["code"]

@@ -16,7 +16,7 @@ from bft_bench.systems import Start, started
 
 SWEEP_FILE: Final = "sweep.json"
 
-Documents = list[list[Run]]  # for each point, the result.json of each of its runs
+type Documents = list[list[Run]]  # for each point, the result.json of each of its runs
 
 
 class Point(NamedTuple):

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import uniform
 
-Jitter = Callable[[float], float]
+type Jitter = Callable[[float], float]
 
 _INITIAL_S = 1.0
 _GRANULARITY_S = 0.25  # a replica that takes this much longer than usual may just be busy

@@ -30,7 +30,7 @@ from bft.protocol.messages import (
 VIEW_CHANGES_MAX = 2  # remembered for each replica; VIEW-CHANGEs are large
 NEW_VIEWS_MAX = 4  # the VIEW-CHANGEs of this many recent views are remembered, whatever their senders send later
 
-_Seen = OrderedDict[tuple[int, int], Authenticated[Any]]  # by (view, seq), in order of first sight
+type _Seen = OrderedDict[tuple[int, int], Authenticated[Any]]  # by (view, seq), in order of first sight
 
 
 class _StatementCache:

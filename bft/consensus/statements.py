@@ -25,7 +25,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 
-_Statements = Sequence[Authenticated[Any]]
+type _Statements = Sequence[Authenticated[Any]]
 
 
 def statements_in(container: PeerMessage | Record) -> _Statements:  # noqa: PLR0911 - one case per type

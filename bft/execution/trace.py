@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from bft.protocol.messages import Authenticated, Outcome, Request, Seq
 
-Write = tuple[bytes, tuple[bytes, int] | tuple[None, None]]  # a key of the tree; its value and size
+type Write = tuple[bytes, tuple[bytes, int] | tuple[None, None]]  # a key of the tree; its value and size
 OPERATION_BYTES: Final = 100
 ALIAS: Final = b"?"  # no tree key starts with this; it marks a stand-in for a key in the doctor's questions
 _DIGEST_BYTES: Final = 8

@@ -82,7 +82,7 @@ class Http1Connection(web.RequestHandler):
         return finished
 
 
-_Parsed = tuple[Sequence[tuple[RawRequestMessage, StreamReader]], bool, bytes]
+type _Parsed = tuple[Sequence[tuple[RawRequestMessage, StreamReader]], bool, bytes]
 
 
 class _BoundedParser:

@@ -39,7 +39,7 @@ class Limited(StrEnum):
     RECEIPT = "requests for past receipts"
 
 
-Limits = Mapping[Limited, int]
+type Limits = Mapping[Limited, int]
 
 
 class Exhausted(Exception):

@@ -19,7 +19,7 @@ from bft.protocol.rules.refusals import DENIED
 
 _SMALL_BYTES: Final = 1024  # any request adds about this much to the journal
 
-Permit = Callable[[Grants | None], None]  # raises ApplicationError; None means that access control is disabled
+type Permit = Callable[[Grants | None], None]  # raises ApplicationError; None means that access control is disabled
 
 
 def reworded(refusal: ApplicationError) -> ApplicationError:

@@ -26,7 +26,7 @@ _REQUEST: Final = Struct("=BB2xI")  # inet_diag_req_v2: family, protocol, states
 _SOCKET_ID: Final = Struct("!HH16s16s4x8s")  # inet_diag_sockid: own and remote port, own and remote address, cookie
 _FOUND: Final = Struct("=xB62xII")  # inet_diag_msg: state, uid, inode
 
-_Place = tuple[str, int]
+type _Place = tuple[str, int]
 
 
 def peer_uid(sock: socket.socket) -> int | None:

@@ -113,7 +113,7 @@ def neighbours_of(place: Path, *, among: Collection[str] | None = None) -> list[
 
 
 def _has_code(folder: Path) -> bool:
-    return any(name.endswith(_CODE) for _, _, names in os.walk(folder) for name in names)
+    return any(name.endswith(_CODE) for _, _, names in folder.walk() for name in names)
 
 
 def module_of(neighbour: str) -> str:

@@ -44,7 +44,7 @@ MADE_UP = b"made up "  # the prefix of every client key that a replica invents
 _POLL_NS = 20 * MS  # how often a Byzantine replica checks its plan
 _UNKNOWN_VERSIONS = "9.9"
 
-Addressed = tuple[ReplicaId, Authenticated[Request]]
+type Addressed = tuple[ReplicaId, Authenticated[Request]]
 
 
 class Adversary:

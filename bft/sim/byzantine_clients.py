@@ -27,7 +27,7 @@ _FLOOD = 20  # requests in a strike
 _NEW_NAMES = 3  # in a strike
 _HUGE = 1 << 18  # bytes; within the gate's limit
 
-Strike = list[tuple[ReplicaId, Authenticated[Request]]]
+type Strike = list[tuple[ReplicaId, Authenticated[Request]]]
 
 
 class RequestSigner(Protocol):

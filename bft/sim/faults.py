@@ -46,7 +46,7 @@ _KINDS = (  # for each part of the protocol, the groups of messages that are hel
 _SHORT_DISKS = (DiskUse(0, 1 << 30, 0, 0), DiskUse(0, 0, 0, 0), DiskUse(-RESERVE_BYTES, 0, 0, 0))  # tight, low, none
 _ALL_KINDS = frozenset([kind for groups in _KINDS for group in groups for kind in group])
 
-Note = Callable[..., None]
+type Note = Callable[..., None]
 
 
 class Faults:

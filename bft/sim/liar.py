@@ -70,8 +70,8 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import WALL_EPOCH_NS, Scheduler
 from bft.sim.signatures.symbolic import Registry, SymbolicSigner, unwrapped
 
-Header = Authenticated[PrePrepare]
-Move = Callable[["Liar", Replica], Sequence[Any]]  # the messages for a replica with this core
+type Header = Authenticated[PrePrepare]
+type Move = Callable[["Liar", Replica], Sequence[Any]]  # the messages for a replica with this core
 
 _ANSWERS: Final = {FetchBatches: "serve", FetchBodies: "serve", FetchState: "serve_state", QueryStable: "answer"}
 _CLAIMS: Final = frozenset({Status, ReplyStable, ViewChangeAck, StateChunk, Batches})

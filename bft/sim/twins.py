@@ -13,9 +13,9 @@ from itertools import product
 
 from bft.sim.scheduler import MS, SECOND
 
-Instance = int  # a replica, or n + i for the second instance of the i-th replica that has a twin
-Groups = tuple[tuple[Instance, ...], ...]
-Round = tuple[int, Groups]  # length in ns, and the partition: instances that share no group cannot communicate
+type Instance = int  # a replica, or n + i for the second instance of the i-th replica that has a twin
+type Groups = tuple[tuple[Instance, ...], ...]
+type Round = tuple[int, Groups]  # length in ns, and the partition: instances that share no group cannot communicate
 
 SHORT_NS = 250 * MS  # some batches are ordered, no timer fires
 LONG_NS = 2 * SECOND  # a view change, or two

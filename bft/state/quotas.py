@@ -5,7 +5,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-Limits = tuple[int | None, int | None]  # the maximum bytes and keys; None means unlimited
+type Limits = tuple[int | None, int | None]  # the maximum bytes and keys; None means unlimited
 
 
 class Usage(NamedTuple):

@@ -62,7 +62,7 @@ class Sizes(NamedTuple):
     slivers: int  # the free bytes that may be too fragmented to hold new blocks
 
 
-_Run = tuple[int, list[bytes]]  # a start offset and consecutive blocks, which need only one write
+type _Run = tuple[int, list[bytes]]  # a start offset and consecutive blocks, which need only one write
 
 
 class BlockFile:

@@ -94,10 +94,10 @@ def sync_directory(directory: Path) -> None:
 
 def sync_tree(directory: Path) -> None:
     """Make the whole tree below `directory` durable, except for the directory's own name."""
-    for parent, _, names in os.walk(directory):
+    for parent, _, names in directory.walk():
         for name in names:
-            sync_file(Path(parent, name))
-        sync_directory(Path(parent))
+            sync_file(parent / name)
+        sync_directory(parent)
 
 
 def touch(path: Path) -> None:

@@ -38,7 +38,7 @@ from bft.testing.machine_zones import report_machine_zones, reported_zone
 from bft.testing.releases import name_of, saved_release
 
 _CLIENTS = ("client-0", "client-1", "client-2")
-_Senders = dict[str, list[str]]  # the roles of each client
+type _Senders = dict[str, list[str]]  # the roles of each client
 _EPOCH_NS = 1_800_000_000 * 10**9
 _BATCH = 4  # operations at one sequence number and agreed time
 _WAITS = 30  # empty batches after the last operation; the delay doubles each time, and reaches 17 years

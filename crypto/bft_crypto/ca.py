@@ -59,7 +59,7 @@ _CLIENT_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 _GATEWAY_CA_SEED = b"bft-gateway-ca-seed-v1\0"
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
-_Key = Ed25519PrivateKey | ec.EllipticCurvePrivateKey
+type _Key = Ed25519PrivateKey | ec.EllipticCurvePrivateKey
 
 
 class _Issuer(NamedTuple):

@@ -13,7 +13,7 @@ from cryptography.x509.oid import NameOID
 from bft_crypto.certificates import InvalidCertificate, read_pem
 from bft_crypto.keys import InvalidKey, PublicKey
 
-GatewayKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey | Ed25519PublicKey
+type GatewayKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey | Ed25519PublicKey
 _RSA_BITS_MIN: Final = 2048
 
 

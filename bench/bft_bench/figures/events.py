@@ -8,7 +8,7 @@ from bft_bench.documents import FaultReport, Misdeeds, ViewChangeSpan
 from bft_bench.faults import Fault
 from bft_bench.systems.statuses import Status
 
-ViewEvent = tuple[float, int, int, bool]  # time, replica, view, whether the view was entered
+type ViewEvent = tuple[float, int, int, bool]  # time, replica, view, whether the view was entered
 
 
 class Injection(NamedTuple):

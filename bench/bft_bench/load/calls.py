@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from bft_bench.load.record_writer import Kind, Outcome
 
-Numbers = NDArray[np.float64]
+type Numbers = NDArray[np.float64]
 
 _TIMES: Final = ("due_s", "sent_s", "ended_s")
 _OTHERS: Final = [("client", "<u2"), ("queued", "?"), ("kind", "<u2")]

@@ -15,7 +15,7 @@ from bft.sim.linearizability.checks import Judgement, check
 from bft.sim.linearizability.history import GetAction, PutAction, RecordedCall
 from bft_bench.load.operations import ABSENT, NO_REVISION, Fate
 
-Operations = NDArray[Any]
+type Operations = NDArray[Any]
 
 SEARCHED_MAX: Final = 100_000  # operations, which takes a few seconds on one core
 _OPERATION: Final = np.dtype(  # as `operations.OPERATION` packs it

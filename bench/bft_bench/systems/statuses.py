@@ -12,7 +12,7 @@ from bft.errors import InvalidMessage
 from bft.ops.status.observation import administrator_of, open_present
 from bft.ops.status.replica_status import read_status
 
-Status = ReportedStatus | None  # None: the server has no status, or does not answer
+type Status = ReportedStatus | None  # None: the server has no status, or does not answer
 
 _ANSWER_S: Final = 10.0
 

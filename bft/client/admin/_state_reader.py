@@ -30,8 +30,8 @@ _ANSWER_NS: Final = 2 * SECOND  # the target duration of an answer on a slow lin
 _POLLS_MAX: Final = 50  # how often to poll for a checkpoint that is about to become stable
 _POLL_PAUSE_S: Final = 0.2
 _NONE_YET: Final = "has no stable checkpoint yet"
-Verifier = Callable[[bytes, ClusterConfig], CheckpointCertificate]
-Progress = Callable[[int, int, int, int], None]  # replica, nodes received, nodes known to be missing, bytes
+type Verifier = Callable[[bytes, ClusterConfig], CheckpointCertificate]
+type Progress = Callable[[int, int, int, int], None]  # replica, nodes received, nodes known to be missing, bytes
 
 
 class NoRight(NotAuthorised):

@@ -20,7 +20,7 @@ from bft.client.store.lease import Lease, held_with_lease
 from bft.errors import Compacted
 from bft.kv import Compare, Entry
 
-WatchKey = Callable[[bytes, int], AsyncGenerator[Change]]  # the changes of one key, since a revision
+type WatchKey = Callable[[bytes, int], AsyncGenerator[Change]]  # the changes of one key, since a revision
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from bft.errors import ApplicationError, BftError, Compacted
 from bft.kv.types import within_prefix
 from bft.protocol.rules.refusals import DENIED
 
-_Timeout = float | timedelta | None
+type _Timeout = float | timedelta | None
 
 
 class StoreClient(Protocol):

@@ -34,7 +34,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 
-Signed = tuple[bytes, bytes]  # a `SIGNED` that was read
+type Signed = tuple[bytes, bytes]  # a `SIGNED` that was read
 
 STATEMENT: Final = Shape("signed statement", payload=bytes, signature=SIGNATURE)  # when it is not nested
 _PLACE: Final = {"view": NATURAL, "seq": NATURAL}
@@ -141,7 +141,7 @@ _PAYLOADS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]
     BatchResult: (MessageType.BATCH_RESULT, lambda m: (m.view, m.seq, m.root, m.replica)),
 }
 
-_Key = tuple[MessageType, bytes, bytes]  # kind, payload, signature
+type _Key = tuple[MessageType, bytes, bytes]  # kind, payload, signature
 
 
 class Decoder:

@@ -22,7 +22,7 @@ from bft.common.config.addresses import Address
 from bft.common.config.members import ReplicaEntry
 from bft.common.config.table import Table, read_toml
 
-Port = Literal["peer", "client", "admin"]
+type Port = Literal["peer", "client", "admin"]
 
 ADDRESSES_FILE: Final = "addresses.toml"
 PORTS: Final[tuple[Port, ...]] = ("peer", "client", "admin")

@@ -64,7 +64,7 @@ _FLUSH_BYTES_MAX: Final = 2 << 20  # per `flush`, no matter how fast the other e
 _HEARTBEAT: Final = encode_frame(Heartbeat())
 _HEARTBEAT_TYPE: Final = MessageType.HEARTBEAT
 
-Frames = list[tuple[int, bytes]]
+type Frames = list[tuple[int, bytes]]
 
 
 class ConnectionHandler(Protocol):

@@ -59,7 +59,7 @@ _CLAIM_FIELDS: Final = 10  # before the vouchers, or the journal's path
 _KIND: Final = ProofKind("a receipt", "bft-receipt", b"bft-receipt-v1")
 
 # A reply without its outcome: the signed root, and the outcome's index, count and path under that root.
-SignedPath = tuple[Authenticated[BatchResult], int, int, bytes]
+type SignedPath = tuple[Authenticated[BatchResult], int, int, bytes]
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,7 +34,7 @@ _TARGETS: Final = frozenset(SortTarget)
 _RESULTS: Final = frozenset(CompareResult)
 _COMPARED: Final = frozenset(CompareTarget)
 
-Keys = tuple[bytes, bytes | None]  # start <= key < end; an end of None means no upper bound
+type Keys = tuple[bytes, bytes | None]  # start <= key < end; an end of None means no upper bound
 
 
 def keys_of(key: bytes, range_end: bytes) -> Keys:

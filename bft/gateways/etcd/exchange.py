@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Protocol
 
-Headers = list[tuple[bytes, bytes]]
+type Headers = list[tuple[bytes, bytes]]
 
 
 class HttpExchange(Protocol):

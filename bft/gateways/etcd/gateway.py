@@ -19,7 +19,7 @@ from bft.gateways.limits import OWN_BYTES, current
 from bft.gateways.rights import OwnRights
 
 Send = Callable[[Message], Awaitable[None]]  # sends one response on a stream
-_Method = Callable[..., Awaitable[Result | Read]]  # `call` or `query` of a `ClusterClient`
+type _Method = Callable[..., Awaitable[Result | Read]]  # `call` or `query` of a `ClusterClient`
 RAFT_TERM: Final = 1  # clients accept any value above 0
 
 

@@ -16,7 +16,7 @@ _SERVING = 1
 _NOT_SERVING = 2
 _SERVICE_UNKNOWN = 3
 
-Probe = Callable[[], Awaitable[object]]
+type Probe = Callable[[], Awaitable[object]]
 
 
 async def obstacle(probe: Probe) -> Refused | None:

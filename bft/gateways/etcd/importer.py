@@ -8,6 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from http import HTTPStatus
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -137,8 +138,7 @@ class Etcd:
         """Return the ID and granted TTL of each lease in etcd or in `attached`.  Expired leases get the minimum TTL."""
         numbers = sorted(attached.union(each.number for each in (await self._ask("lease/leases", _Leases)).leases))
         found: list[_Lease] = []
-        for first in range(0, len(numbers), _LEASES_AT_ONCE):
-            some = numbers[first : first + _LEASES_AT_ONCE]
+        for some in batched(numbers, _LEASES_AT_ONCE, strict=False):
             asked = [self._ask("lease/timetolive", _Lease, ID=str(each)) for each in some]
             found += await asyncio.gather(*asked)
         return [(each.number, each.granted_ttl or TTL_MIN_S) for each in found]
@@ -277,8 +277,8 @@ async def import_store(
             f"etcd advanced from revision {revision} to {latest} during the import, through writes or lease expiries: "
             f"stop etcd's writers, then {_AGAIN}, or pass --no-fresh to do without such changes"
         )
-    for first in range(0, len(leases), kv.RANGE_LIMIT_MAX):
-        await _execute(call, kv.encode_import(revision, (), leases[first : first + kv.RANGE_LIMIT_MAX], holder=holder))
+    for some in batched(leases, kv.RANGE_LIMIT_MAX, strict=False):
+        await _execute(call, kv.encode_import(revision, (), some, holder=holder))
     await _execute(call, kv.encode_import_end(revision))
     return Imported(revision, done, len(leases), latest - revision)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final
 
 from bft import kv
@@ -29,7 +30,7 @@ _RENEWALS_MAX: Final = 1024  # concurrent renewals on one stream
 _REVISION_S: Final = 0.25  # how long the answer about a missing lease may hold up the later answers of its stream
 _NO_LEASE: Final = "no_lease"  # the service's error code for a lease that has expired or never existed
 
-_Renewal = tuple[Hold, asyncio.Task[LeaseKeepAliveResponse]]  # counts as a call until it is answered
+type _Renewal = tuple[Hold, asyncio.Task[LeaseKeepAliveResponse]]  # counts as a call until it is answered
 
 
 class LeaseService:
@@ -64,18 +65,20 @@ class LeaseService:
 
     async def keep_alive(self, requests: AsyncIterator[LeaseRequest], send: Send) -> None:
         """Renew leases concurrently, and respond in the order of the requests."""
-        renewals: asyncio.Queue[_Renewal | None] = asyncio.Queue(_RENEWALS_MAX)
+        renewals: asyncio.Queue[_Renewal] = asyncio.Queue(_RENEWALS_MAX)
 
         async def answer() -> None:
-            while (renewal := await renewals.get()) is not None:
-                with renewal[0]:
-                    await send(await renewal[1])
+            with suppress(asyncio.QueueShutDown):
+                while True:
+                    hold, response = await renewals.get()
+                    with hold:
+                        await send(await response)
 
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(answer())
             async for request in requests:
                 await renewals.put((current.get().child(Limited.CALL), tasks.create_task(self._renew(request.ID))))
-            await renewals.put(None)
+            renewals.shutdown()
 
     async def _renew(self, lease: int) -> LeaseKeepAliveResponse:
         """Renew one lease.  A TTL of 0 in the response means that the lease does not exist."""

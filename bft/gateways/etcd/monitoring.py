@@ -20,7 +20,7 @@ from bft.gateways.probes import METRICS_TYPE
 JSON: Final = "application/json"
 TEXT: Final = "text/plain; charset=utf-8"
 
-Query = Mapping[str, list[str]]
+type Query = Mapping[str, list[str]]
 
 
 class Page(NamedTuple):

@@ -19,7 +19,7 @@ from bft.kv import Entry
 from bft.kv.types import last_position
 from bft_crypto.digests import tagged
 
-Pair = tuple[bytes, Entry]
+type Pair = tuple[bytes, Entry]
 ALL: Final = sys.maxsize
 COUNTS_MAX: Final = 4096  # that `Listings` remembers
 _SORTED: Final[dict[int, Callable[[Pair], Any]]] = {

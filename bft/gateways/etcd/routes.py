@@ -87,7 +87,7 @@ class BidiStream[Request: Message](_Method[Request]):
     before_stop: Callable[[], Awaitable[None]] | None = None  # sends the last responses of all streams
 
 
-Route = Unary[Any] | Blocking[Any] | ServerStream[Any] | BidiStream[Any]
+type Route = Unary[Any] | Blocking[Any] | ServerStream[Any] | BidiStream[Any]
 
 
 def renews_leases(target: str) -> bool:

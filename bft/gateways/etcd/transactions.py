@@ -38,7 +38,7 @@ _TARGETS: Final = {  # each with the name of the field that contains the operand
 }
 _BEFORE_ALL_REVISIONS: Final = 1  # a position
 
-_Done = Iterator[tuple[Any, Any]]  # the store's operations of a branch, each with its result
+type _Done = Iterator[tuple[Any, Any]]  # the store's operations of a branch, each with its result
 
 
 def translate(request: TxnRequest) -> kv.Txn:

@@ -23,7 +23,7 @@ _SHOWN_S: Final = SAMPLES_MAX * INTERVAL_S
 _SETTLING_S: Final = 1  # some replicas may have been queried just before they took a newer sample
 _EVENTS_MAX: Final = 50
 
-_Position = tuple[int, View]  # with the epoch
+type _Position = tuple[int, View]  # with the epoch
 
 
 @dataclass(frozen=True, slots=True)

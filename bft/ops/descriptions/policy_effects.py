@@ -39,7 +39,7 @@ class _Danger(IntEnum):
     GAIN = auto()
 
 
-_Effect = tuple[_Danger, str]
+type _Effect = tuple[_Danger, str]
 
 
 class _Rights(NamedTuple):

@@ -26,7 +26,7 @@ from bft.protocol.contract.stores import prefix_end
 from bft.protocol.messages import Seq
 from bft.protocol.values.scalars import nanoseconds_of
 
-Moment = Seq | datetime  # as an upper bound, a batch is inclusive and a time is exclusive
+type Moment = Seq | datetime  # as an upper bound, a batch is inclusive and a time is exclusive
 
 
 class Selection(NamedTuple):
@@ -62,7 +62,7 @@ class Note(NamedTuple):
     text: str
 
 
-Item = SelectedOperation | TimerEvent | Note | range  # a range stands for batches missing from the archive
+type Item = SelectedOperation | TimerEvent | Note | range  # a range stands for batches missing from the archive
 
 
 def select(archive: Archive, wanted: Selection) -> Iterator[Item]:

@@ -5,7 +5,6 @@ proven hashes across the gaps are added to a tree in a temporary file, and the u
 """
 
 import json
-import os
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -222,7 +221,7 @@ class _Verifier:
             self._verify_upper_tile(tile)
         signed = {each.size: each for each in [*[each.proof.checkpoint for each in apart], self._checkpoint]}
         retired = [(each, self._epochs.retired(each.config, each.signers)) for each in signed.values()]
-        files = sum([len(names) for _, _, names in os.walk(self._public / "tile")])
+        files = sum([len(names) for _, _, names in (self._public / "tile").walk()])
         uncovered = max(0, files - self._files)
         retired = [each for each in retired if each[1]]
         return VerifiedArchive(coverage, self._has_records, retired, uncovered, not apart, own_key)

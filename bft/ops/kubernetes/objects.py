@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from bft.errors import ConfigurationError
 
-Manifest = dict[str, Any]
+type Manifest = dict[str, Any]
 
 NAME: Final = "app.kubernetes.io/name"
 INSTANCE: Final = "app.kubernetes.io/instance"

@@ -40,7 +40,7 @@ class DecimalType(NamedTuple):
     digits: int = DECIMAL_DIGITS_MAX  # including the places
 
 
-AnyType = ColumnType | DecimalType
+type AnyType = ColumnType | DecimalType
 
 
 class NativeType(NamedTuple):

@@ -44,9 +44,9 @@ _SHOWN_MAX: Final = 5
 _SHOWN_KEY_BYTES: Final = 120
 _VALUES_PER_STEP: Final = 64
 
-_Subject = Call | bytes | str  # a call, a store key, or the name of a timer
-_Failures = dict[_Subject, str]  # with the exception
-_Trace = list[tuple[str, bytes]]  # each step, with a digest of its result and of the state after it
+type _Subject = Call | bytes | str  # a call, a store key, or the name of a timer
+type _Failures = dict[_Subject, str]  # with the exception
+type _Trace = list[tuple[str, bytes]]  # each step, with a digest of its result and of the state after it
 
 
 class _Step(NamedTuple):

@@ -16,7 +16,7 @@ from bft.releases.confinement.names import objection_to
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _SCOPES: Final = (*FUNCTIONS, *_COMPREHENSIONS, ast.ClassDef)
-_Names = ChainMap[str, str]  # the dotted name of each name in a scope, or "" for a local variable
+type _Names = ChainMap[str, str]  # the dotted name of each name in a scope, or "" for a local variable
 
 
 class Reference(NamedTuple):

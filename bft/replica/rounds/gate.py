@@ -85,7 +85,7 @@ class ProbeFrame(NamedTuple):
     probe: Probe
 
 
-Question = (
+type Question = (
     Query
     | Watch
     | Prove

@@ -27,8 +27,8 @@ _DROPS_LOGGED_EVERY_NS: Final = 600 * SECOND
 _SCRUB_PAUSE_NS: Final = 50 * MS  # the minimum pause after a step
 _SCRUB_PAUSE_FACTOR: Final = 100  # limits the scrub to 1% of the replica's time
 
-JournalQuestion = FetchEntries | FetchRecords | FetchHashes
-JournalMessage = JournalSignature | JournalQuestion | Entries | Records | Hashes
+type JournalQuestion = FetchEntries | FetchRecords | FetchHashes
+type JournalMessage = JournalSignature | JournalQuestion | Entries | Records | Hashes
 
 
 class JournalKeeper:

@@ -39,7 +39,7 @@ from bft.sim.behaviours.view_change import wrong
 
 _LOOK_EVERY_NS = 10 * MS
 
-Header = Authenticated[PrePrepare]
+type Header = Authenticated[PrePrepare]
 
 
 def _conspiracy(context: BehaviourContext) -> Conspiracy:

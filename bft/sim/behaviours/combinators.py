@@ -9,7 +9,7 @@ from bft.protocol.messages import Batch, ReplicaId
 from bft.sim.behaviours.base import Behaviour, receivers
 from bft.sim.behaviours.context import BehaviourContext
 
-Targets = Callable[[BehaviourContext], list[ReplicaId]]
+type Targets = Callable[[BehaviourContext], list[ReplicaId]]
 TRIGGERS: Final = 8  # more than the liars that the largest cluster of the benchmark tolerates
 
 

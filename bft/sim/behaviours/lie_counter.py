@@ -16,8 +16,8 @@ from bft.protocol.messages import Checkpoint, Commit, Prepare, Proposal, Replica
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.signatures.symbolic import unwrapped
 
-LieKind = Literal["altered", "delayed", "dropped", "invented"]
-Receiver = ReplicaId | Literal["clients", "core"]
+type LieKind = Literal["altered", "delayed", "dropped", "invented"]
+type Receiver = ReplicaId | Literal["clients", "core"]
 
 _MISSING_MAX: Final = 8192  # per stream; an older message stays counted as dropped
 _SUBJECTS: Final[dict[type, LieSubject]] = {

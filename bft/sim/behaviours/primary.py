@@ -181,7 +181,7 @@ def sequence_gap(gap: int = 1) -> Behaviour:
 # --- tampering with a batch.  The primary's core proposes the altered batch and processes it like any other.  A
 # harmless batch is therefore ordered as usual, and it is up to the backups to reject a harmful one.
 
-Requests = tuple[Authenticated[Request], ...]
+type Requests = tuple[Authenticated[Request], ...]
 
 
 class Stuffed(Behaviour):

@@ -33,10 +33,10 @@ _POLICY_CHANGED = 0.15  # the fraction of a client's requests that change the po
 _STRANGERS = 100  # certificates that nobody uses, revoked while a Byzantine client strikes
 _STRIKES_PER_NAME = 25  # for a client of the hostile member
 
-Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
-OnAccepted = Callable[["SimulatedClient", Request, AcceptedOutcome], None]
-OnLease = Callable[..., None]  # has the signature of `TimeChecker.on_lease`
-OnProposed = Callable[["SimulatedClient", Digest], None]
+type Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
+type OnAccepted = Callable[["SimulatedClient", Request, AcceptedOutcome], None]
+type OnLease = Callable[..., None]  # has the signature of `TimeChecker.on_lease`
+type OnProposed = Callable[["SimulatedClient", Digest], None]
 
 
 @dataclass(slots=True, eq=False)

@@ -22,7 +22,7 @@ from bft.sim.signatures.symbolic import Registry
 
 _RANGES: Final = ((b"key-", b"key."), (b"key-1", b"key-3"))  # by the watch's number: all keys, and some
 
-Change = tuple[int, bytes, bytes | None]  # revision, key, and the value unless the key was removed
+type Change = tuple[int, bytes, bytes | None]  # revision, key, and the value unless the key was removed
 
 
 @dataclass(frozen=True, slots=True)

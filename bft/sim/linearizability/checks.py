@@ -52,10 +52,12 @@ _SAME_PLACE: Final = "two operations claim the same place in the order"
 _AGAINST_TIME: Final = "the first operation returned before the second was invoked, but is not ordered before it"
 _BAD_LISTING: Final = "the result contains keys that are out of order or outside the range"
 
-_Span = tuple[int, int | None]  # when an operation may have taken effect, in any unit
-_Place = tuple[int, int]  # first and last possible rank in the order of the witnesses
-_Timing = tuple[list[_Span], dict[int, int]]  # also: the operation that keeps each operation from taking effect earlier
-_Meaning = tuple[int, int]  # `requires` and `writes` of a Step
+type _Span = tuple[int, int | None]  # when an operation may have taken effect, in any unit
+type _Place = tuple[int, int]  # first and last possible rank in the order of the witnesses
+type _Timing = tuple[
+    list[_Span], dict[int, int]
+]  # also: the operation that keeps each operation from taking effect earlier
+type _Meaning = tuple[int, int]  # `requires` and `writes` of a Step
 
 
 @unique

@@ -97,8 +97,8 @@ class Witness:
         return f"seq {self.seq}" if self.index is None else f"seq {self.seq} index {self.index}"
 
 
-Action = PutAction | GetAction | DeleteAction | CasAction | RangeAction
-Observed = bytes | Swap | Listing | bool | None
+type Action = PutAction | GetAction | DeleteAction | CasAction | RangeAction
+type Observed = bytes | Swap | Listing | bool | None
 
 
 @dataclass(frozen=True, slots=True)

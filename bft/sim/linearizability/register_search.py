@@ -43,7 +43,7 @@ class Search:
 
 
 # position, pending steps that took effect, open steps that did, value, whether the last step was an open step
-_Configuration = tuple[int, int, int, int, bool]
+type _Configuration = tuple[int, int, int, int, bool]
 
 
 def search(steps: Iterable[RegisterStep], *, budget: int) -> Search:

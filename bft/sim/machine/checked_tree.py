@@ -23,7 +23,7 @@ from bft.state.nodes import (
 from bft.state.quotas import Usage
 from bft.state.snapshot import Snapshot
 
-_Records = dict[bytes, tuple[bytes, int]]  # each key's value and accounted size
+type _Records = dict[bytes, tuple[bytes, int]]  # each key's value and accounted size
 _is_sound = lru_cache(256)(is_sound)  # all replicas have the same blocks
 
 

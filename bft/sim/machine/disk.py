@@ -30,7 +30,7 @@ class SavedState:
     is_salvaged: bool = False  # blocks may be missing
 
 
-Saved = tuple[CheckpointCertificate, SavedState]
+type Saved = tuple[CheckpointCertificate, SavedState]
 
 
 class Entry(Struct, frozen=True):

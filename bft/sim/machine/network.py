@@ -9,9 +9,9 @@ from bft.common.codec import MessageType
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 
-Address = int  # identifies a machine across all epochs; the initial replicas are 0..n-1
-Link = tuple[Address, Address]  # directed: source, target
-Call = Callable[..., None]
+type Address = int  # identifies a machine across all epochs; the initial replicas are 0..n-1
+type Link = tuple[Address, Address]  # directed: source, target
+type Call = Callable[..., None]
 
 FIRST_NEWCOMER: Final[Address] = 50
 FIRST_CLIENT: Final[Address] = 100

@@ -22,9 +22,9 @@ from bft.sim.options import LONG_TERMS, SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation
 
-Network = Literal["lan", "wan"]
-Liars = tuple[tuple[ReplicaId, str], ...]  # each with its behaviour
-HostileTenants = Literal["", "look slow", "slow down"]
+type Network = Literal["lan", "wan"]
+type Liars = tuple[tuple[ReplicaId, str], ...]  # each with its behaviour
+type HostileTenants = Literal["", "look slow", "slow down"]
 
 CALLERS: Final = 3  # each has its own key, and waits for a reply before its next call
 LINK_DELAYS_NS: Final[dict[Network, int]] = {"lan": MS // 4, "wan": 20 * MS}  # the mean, one way

@@ -30,7 +30,9 @@ from bft_crypto.signatures import Domain
 _DOMAIN = Domain("simulated", 1)
 _SIGNATURE_SIZE = 64
 
-_Signature = tuple[int, bytes, bytes]  # the kind of statement, its payload (which names the signer) and the signature
+type _Signature = tuple[
+    int, bytes, bytes
+]  # the kind of statement, its payload (which names the signer) and the signature
 
 
 class _CheckingAuthenticator(Authenticator):

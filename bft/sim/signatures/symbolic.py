@@ -50,7 +50,7 @@ from bft_crypto.digests import tagged
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER, prefix_of
 
-OnSigned = Callable[[ReplicaId, Authenticated[Any]], None]
+type OnSigned = Callable[[ReplicaId, Authenticated[Any]], None]
 _STATEMENT_BYTES = 120  # a signature, and the fields of a vote
 _PREPARE_BYTES = 70  # besides the header inside
 

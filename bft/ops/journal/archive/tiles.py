@@ -11,7 +11,7 @@ from bft.journal.tiles import BUNDLES, WIDTH, Tile
 from bft.ops.journal.archive.segments import ArchivedSegments
 from bft_crypto import merkle
 
-Content = tuple[Tile, list[bytes]]  # a tile at the greatest width that can be built, and its hashes or entries
+type Content = tuple[Tile, list[bytes]]  # a tile at the greatest width that can be built, and its hashes or entries
 
 
 def lower_tiles(batches: range, leaves_of: Callable[[int], list[bytes]]) -> Iterator[Content]:

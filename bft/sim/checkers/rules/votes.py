@@ -27,7 +27,7 @@ from bft.sim.scheduler import MS
 _EARLY_OPERATIONS = 16
 _EARLY_BYTES = 300  # such a batch is small even if the run has scaled the limit down
 
-Subject = tuple[type, View, Seq, Digest]
+type Subject = tuple[type, View, Seq, Digest]
 
 
 class VoteRules(Rules):

@@ -27,7 +27,7 @@ COMPILE := CUSTOM_COMPILE_COMMAND='make lock' pip-compile --quiet $(UPGRADE) --s
 DOCS_BIN := .venv-docs/bin
 PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # A path in ARGS selects all of its tests except the slow ones.  An -m in ARGS comes later, so it takes precedence.
-SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and (essential or not (e2e or campaign)))
+SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and (essential or not (e2e or costly)))
 
 .PHONY: help setup demo test test-all check format docs bench lock clean
 

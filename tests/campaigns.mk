@@ -5,7 +5,6 @@ BUDGET ?= 300
 DEPTH ?= 2
 ROUNDS ?= 50
 MINUTES ?= 30
-SCENARIOS_BUDGET ?= 3600
 UPGRADE_ROUNDS ?= 3
 OTHER_PYTHON ?= 3.15
 OTHER := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/python-$(OTHER_PYTHON)
@@ -33,12 +32,9 @@ RELEASE_STEPS := --file tests/project/release/steps.mk
 WEB_BIN := .venv-web/bin
 WITHOUT_E2E := -m "not slow and (essential or not e2e)"
 
-.PHONY: test-scenarios test-costs test-install test-web test-sdist test-pythons test-other-python \
+.PHONY: test-costs test-install test-web test-sdist test-pythons test-other-python \
   old-release test-upgrade release-check check-macos golden drawings sim coverage-sim crash soak kubernetes kubelet hosts \
   attacks overload prices fuzz mutants twins spec mutants-sim track-record witness clients analysts postgres sumdb
-
-test-scenarios: $(READY) ## Run the slow tests that tests/project/tiers/scenarios.txt lists; none begins after SCENARIOS_BUDGET=3600 seconds
-	@$(PYTEST) -m slow --budget $(SCENARIOS_BUDGET) $$(grep '^tests/' tests/project/tiers/scenarios.txt) $(ARGS)
 
 test-costs: $(READY) ## Measure the tests' CPU time, which decides what `make test` leaves out; ARGS=tests/sim measures a folder
 	@$(PYTEST) -m 'not slow and not e2e' --record-costs $(ARGS)

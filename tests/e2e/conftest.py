@@ -5,10 +5,10 @@ import pytest
 
 from bft.ops.free_addresses import free_base_port
 from tests.helpers.processes.cluster import ProcessCluster, stop
-from tests.helpers.processes.fixtures import cluster, code, running, shared
+from tests.helpers.processes.fixtures import cluster, cluster_size, code, running, shared
 from tests.helpers.processes.shop import SERVICE, Found, FoundMembers, ShopCode, make_shop
 
-__all__ = ["cluster", "code", "running", "shared"]
+__all__ = ["cluster", "cluster_size", "code", "running", "shared"]
 
 
 @pytest.fixture(scope="module")
@@ -17,9 +17,9 @@ def small_reserve() -> None:
 
 
 @pytest.fixture
-def found(tmp_path: Path, code: ShopCode) -> Iterator[Found]:
-    """Founds a cluster of four with the release of `Shop` that is installed by then."""
-    yield lambda: make_shop(tmp_path / "c")
+def found(tmp_path: Path, code: ShopCode, cluster_size: int) -> Iterator[Found]:
+    """Founds a cluster with the release of `Shop` that is installed by then."""
+    yield lambda: make_shop(tmp_path / "c", n=cluster_size)
     stop(ProcessCluster(tmp_path / "c"))
 
 

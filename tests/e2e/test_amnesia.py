@@ -43,27 +43,18 @@ def its_vote_is_needed(cluster: ProcessCluster, replica: int, *, without: int) -
     put(cluster, f"with {replica} and without {without}")
 
 
-def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quick: ProcessCluster) -> None:
-    put(quick, *"abc")
-    kill(quick, 3)
-    shutil.rmtree(data_of(quick, 3))
-    put(quick, *"def")
-    quick.up("--replica", "3")
-    assert "data directory lost" in log_of(quick, 3)
-    wait_until(lambda: recovery_state(quick, 3) == "")
-    assert "may not sign yet" in log_of(quick, 3)
-    its_vote_is_needed(quick, 3, without=1)
-    assert quick.bft("kv", "get", "a", "--cluster", quick.directory) == "value"
-
-
 def test_a_replica_that_loses_its_disk_twice_in_a_row_votes_again(quick: ProcessCluster) -> None:
     for key in "ab":
         put(quick, key)
         kill(quick, 3)
         shutil.rmtree(data_of(quick, 3))
+        put(quick, *"def")
         quick.up("--replica", "3")
         wait_until(lambda: recovery_state(quick, 3) == "")
+    assert "data directory lost" in log_of(quick, 3)
+    assert "may not sign yet" in log_of(quick, 3)
     its_vote_is_needed(quick, 3, without=1)
+    assert quick.bft("kv", "get", "a", "--cluster", quick.directory) == "value"
 
 
 @pytest.mark.slow

@@ -73,6 +73,7 @@ def test_a_calls_lines_appear_once_across_a_restart_and_an_upgrade(town: Process
         assert since_switch in (["imported", "serving"], ["imported", "serving"] * 2)
 
 
+@pytest.mark.slow
 def test_edited_source_is_never_imported_by_a_start(
     town: ProcessCluster, source: ShopCode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -105,6 +106,7 @@ def test_edited_source_is_never_imported_by_a_start(
     assert not (tmp_path / "imported").exists()
 
 
+@pytest.mark.slow
 def test_a_replica_that_is_wiped_after_an_approved_override_does_not_run_the_faulty_release(
     town: ProcessCluster, source: ShopCode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ from bft_bench.systems.pbft import PbftSystem
 from bft_bench.systems.processes import ReplicaProcesses
 from tests.e2e.loopback_hosts import LoopbackHosts, loopback_hosts
 from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, kill, redirected, wait_until
+from tests.helpers.processes.fixtures import one_replica
 from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
@@ -96,9 +97,10 @@ def test_a_run_with_an_equivocating_primary_is_measured_and_found_safe(tmp_path,
     assert_nothing_is_left(scratch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("replicas", "faults"),
-    [(4, ["0=equivocate_split"]), pytest.param(7, ["0=equivocate_split", "3=lying_replies"], marks=pytest.mark.slow)],
+    [(4, ["0=equivocate_split"]), (7, ["0=equivocate_split", "3=lying_replies"])],
 )
 def test_the_faults_count_from_the_replica_that_leads_by_then(tmp_path, monkeypatch, replicas, faults):
     start_replicas = PbftSystem._start
@@ -269,6 +271,7 @@ def test_a_fault_that_never_acts_fails_the_run(tmp_path):
     assert document["figures"]["faults"][0]["acted"] is False
 
 
+@pytest.mark.slow
 def test_a_remote_clusters_settings_view_change_and_cpu_time_are_reported(tmp_path, running: ProcessCluster):
     remote = shutil.copytree(running.directory, tmp_path / "remote", ignore=shutil.ignore_patterns("replica-*"))
     process = start(tmp_path / "out", "--cluster", str(remote), *LIGHT, "--duration", "10")
@@ -286,10 +289,11 @@ def test_a_remote_clusters_settings_view_change_and_cpu_time_are_reported(tmp_pa
 @pytest.mark.parametrize(
     ("workload", "says"), [("bft_bench.workloads:invoices", "does not fit"), ("mine:call", "mine.py, line 3")]
 )
-def test_an_unfit_workload_fails_before_the_measurement(tmp_path, monkeypatch, shared: ProcessCluster, workload, says):
+@one_replica
+def test_an_unfit_workload_fails_before_the_measurement(tmp_path, monkeypatch, running: ProcessCluster, workload, says):
     (tmp_path / "mine.py").write_text("async def call(caller):\n    print('hello')\n    await caller.put('key')\n")
     monkeypatch.chdir(tmp_path)
-    process = start(tmp_path / "out", "--cluster", str(shared.directory), "--workload", workload, *SHORT)
+    process = start(tmp_path / "out", "--cluster", str(running.directory), "--workload", workload, *SHORT)
     (line,) = process.communicate()[1].splitlines()
     assert process.returncode == ExitCode.CONFIGURATION
     assert says in line
@@ -388,6 +392,7 @@ def interfaces(out: Path, *features: str) -> tuple[int, str]:
     return ended, printed()
 
 
+@pytest.mark.slow
 def test_a_feature_is_timed_through_each_interface_at_three_sizes(tmp_path: Path, scratch: Path) -> None:
     ended, table = interfaces(tmp_path / "out", "scan", "call")
     assert ended == ExitCode.OK

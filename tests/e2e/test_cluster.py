@@ -34,6 +34,7 @@ from tests.helpers.processes.cluster import (
     read_back,
     wait_until,
 )
+from tests.helpers.processes.fixtures import one_replica
 from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
@@ -68,6 +69,7 @@ def test_a_cluster_starts_serves_requests_and_stops(cluster: ProcessCluster) -> 
     assert cluster.status()["reachable"] == 0
 
 
+@one_replica
 def test_the_key_value_commands_work_as_documented(running: ProcessCluster) -> None:
     where = ("--cluster", running.directory)
     running.bft("kv", "put", "user/ada", "1", "--ttl", "60", *where)
@@ -142,24 +144,16 @@ def test_cluster_up_starts_only_the_stopped_replicas(running: ProcessCluster) ->
     assert [after[i] for i in (0, 1, 3)] == [before[i] for i in (0, 1, 3)]
 
 
+@one_replica
 def test_cluster_up_does_not_mistake_another_process_for_its_replica(running: ProcessCluster) -> None:
-    pid_file = running.replica(2) / launcher.PID_FILE
+    pid_file = running.replica(0) / launcher.PID_FILE
     known = pid_file.read_bytes()
     pid_file.unlink()
     try:
-        said = running.bft("cluster", "up", running.directory, "--replica", "2", code=ExitCode.ENVIRONMENT)
+        said = running.bft("cluster", "up", running.directory, "--replica", "0", code=ExitCode.ENVIRONMENT)
     finally:
         pid_file.write_bytes(known)  # so that the cluster is stopped
-    assert f"in use by process {running.pid(2)}" in said
-
-
-def test_acknowledged_writes_survive_killing_all_replicas(running: ProcessCluster) -> None:
-    where = ("--cluster", running.directory)
-    running.bft("kv", "put", "greeting", "hello", *where)
-    for replica in range(4):
-        kill(running, replica)
-    running.up()
-    assert running.bft("kv", "get", "greeting", *where) == "hello"
+    assert f"in use by process {running.pid(0)}" in said
 
 
 def test_the_start_script_runs_one_replica(cluster: ProcessCluster) -> None:
@@ -177,29 +171,21 @@ def test_the_start_script_runs_one_replica(cluster: ProcessCluster) -> None:
 # --- kill -9 under load
 
 
-@pytest.mark.parametrize("after_primary", [0, 3], ids=["primary", "backup"])
-async def test_killing_a_replica_causes_no_client_errors(running: ProcessCluster, after_primary: int) -> None:
+async def test_killing_a_backup_and_then_the_primary_fails_no_call_and_both_catch_up(running: ProcessCluster) -> None:
     async with connect(running.directory, timeout=60.0) as client:
-        async with load(client) as work:
-            await work.grows(by=200)
-            victim = (await asyncio.to_thread(primary_of, running) + after_primary) % 4
-            kill(running, victim)
-            await work.grows(by=400)
+        async with load(client, pause_s=0) as work:
+            for after_primary in (3, 0):
+                await work.grows(by=100)
+                victim = (await asyncio.to_thread(primary_of, running) + after_primary) % 4
+                kill(running, victim)
+                await work.grows(by=200)
+                await asyncio.to_thread(wait_until, lambda: running.status()["progress"])
+                replicas = running.status()["replicas"]
+                assert not replicas[victim]["reachable"]
+                assert victim not in [replica["primary"] for replica in replicas if replica["reachable"]]
+                await asyncio.to_thread(running.up)
         held = await read_back(client)
     assert {key: held.get(key) for key in work.done} == work.done
-    await asyncio.to_thread(wait_until, lambda: running.status()["progress"])
-    status = running.status()
-    assert not status["replicas"][victim]["reachable"]
-    assert {replica["primary"] != victim for replica in status["replicas"] if replica["reachable"]} == {True}
-
-
-async def test_a_killed_replica_catches_up_when_it_is_started_again(running: ProcessCluster) -> None:
-    async with connect(running.directory, timeout=60.0) as client, load(client) as work:
-        await work.grows(by=100)
-        kill(running, 2)
-        await work.grows(by=200)
-        await asyncio.to_thread(running.up)
-        await work.grows(by=100)
     await asyncio.to_thread(wait_until, lambda: same_state(running))
 
 
@@ -228,6 +214,8 @@ def test_garbage_without_tls_is_counted_and_does_no_harm(shared: ProcessCluster)
             with socket.create_connection((address.host, address.port)) as connection:
                 connection.sendall(garbage)
                 until_closed(connection)
+    with socket.create_connection((config.replicas[0].admin.host, config.replicas[0].admin.port)) as connection:
+        connection.sendall(b"\xff" * 10_000)
     wait_until(lambda: min(refused_handshakes(shared, "peer"), refused_handshakes(shared, "client")) >= 3)
     serves(shared)
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -68,7 +69,7 @@ async def crash_again_and_again(cluster: ProcessCluster, rounds: int, seed: int)
     chance = random.Random(seed)
     kinds = {"one": 1, "f+1": 2, "all": cluster.n}
     took: dict[str, list[float]] = {kind: [] for kind in kinds}
-    async with connect(cluster.directory, timeout=100.0) as client, load(client) as work:
+    async with connect(cluster.directory, timeout=100.0) as client, load(client, pause_s=0) as work:
         for number in range(rounds):
             kind = list(kinds)[number % len(kinds)]
             victims = chance.sample(range(cluster.n), kinds[kind])
@@ -149,6 +150,10 @@ def statements_of_last_group(data: Path, cluster: ProcessCluster, replica: int) 
     return [statement for statement in found if statement.replica == replica]
 
 
+def has_started(cluster: ProcessCluster, replica: int, process: subprocess.Popen[str]) -> bool:
+    return process.poll() is not None or cluster.status()["replicas"][replica]["reachable"]
+
+
 def is_late_vote(statement: Statement, heard: set[Statement]) -> bool:
     """Whether the statement is a PRE-PREPARE or PREPARE that follows its sender's COMMIT, and so needs no sync."""
     if not isinstance(statement, PrePrepare | Prepare):
@@ -164,7 +169,7 @@ async def test_a_failed_fsync_stops_the_replica_before_it_sends_dependent_messag
     replica_dir = recorded.replica(victim)
     unsaid: list[Statement] = []
     heard: set[Statement] = set()
-    async with connect(recorded.directory, timeout=100.0) as client, load(client) as work, busy(client):
+    async with connect(recorded.directory, timeout=100.0) as client, load(client) as work:
         for number in range(60, 70):  # until a group other than a seal fails
             await asyncio.to_thread(kill_at_once, recorded, [victim])
             trace = recorded.directory / "trace"
@@ -182,7 +187,9 @@ async def test_a_failed_fsync_stops_the_replica_before_it_sends_dependent_messag
                 str(replica_dir),
             ]
             with process_of(command) as process:
-                code, lines = await asyncio.to_thread(ended, process)
+                await asyncio.to_thread(wait_until, partial(has_started, recorded, victim, process))
+                async with busy(client):
+                    code, lines = await asyncio.to_thread(ended, process)
             assert (code, len(lines)) == (ExitCode.STORAGE, 1)
             assert "Input/output error" in lines[0]
             assert "the replica stops" in lines[0]

@@ -4,9 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from bft.ops.free_addresses import free_base_port
 from tests.helpers.execution.journaled import bft
-from tests.helpers.processes.cluster import ProcessCluster, stop
+from tests.helpers.processes.cluster import ProcessCluster, make_lone, set_protocol, stop
 from tests.helpers.sql.databases import Reports
 
 pytestmark = pytest.mark.e2e
@@ -30,8 +29,7 @@ def test_a_sync_from_the_cluster_turns_exported_decimals_into_numbers(tmp_path: 
     (code / "till.py").write_text(SERVICE)
     monkeypatch.setenv("PYTHONPATH", str(code))
     monkeypatch.syspath_prepend(code)
-    small = ("--protocol", "checkpoint_interval=4", "--protocol", "window=8")
-    bft("cluster", "init", cluster, "--base-port", free_base_port(7), "--service", "till:Till", *small)
+    set_protocol(make_lone(cluster, "till:Till"), checkpoint_interval=4, window=8)
     try:
         bft("cluster", "up", cluster)
         bft("call", "sell", "price=100", "version=1.10", "--cluster", cluster)

@@ -100,7 +100,10 @@ def test_a_cluster_that_lost_its_volumes_cannot_repeat_its_first_start(cluster, 
     pods.start(*replicas)
     wait_until(lambda: sum("waiting for its first start" in each for each in cluster.status()["findings"]) == 4)
     assert "lost its disk" in cluster.bft("replica", "ready", replicas[0], code=ExitCode.UNAVAILABLE)
+    port = load_replica(replicas[0], {}).listen_peer.port
+    before = listening_socket(port)
     assert begin(cluster).count("accepted its first start") == 4
+    assert listening_socket(port) == before  # otherwise the backups would take the primary for dead
     assert cluster.bft("replica", "ready", replicas[0]) == "ready\n"
     cluster.bft("kv", "put", "greeting", "hello", "--cluster", cluster.directory)
     assert begin(cluster) == "your replicas are ready\n"
@@ -238,14 +241,3 @@ def listening_socket(port: int) -> str:
     """Return the inode of the socket that listens on an IPv4 port.  proc(5)"""
     rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
     return next(row[9] for row in rows if row[1].endswith(f":{port:04X}") and row[3] == "0A")
-
-
-def test_the_primary_keeps_its_port_open_during_its_first_start(cluster, pods):
-    """Otherwise the backups would take it for dead."""
-    replicas = replicas_of(cluster)
-    pods.start(*replicas)
-    pods.await_listening(*replicas)
-    port = load_replica(replicas[0], {}).listen_peer.port
-    before = listening_socket(port)
-    begin(cluster)
-    assert listening_socket(port) == before

@@ -13,12 +13,14 @@ from bft.ops.governance.approvals import Administrator
 from bft.protocol.rules.versions import NEWEST
 from bft.releases.importer import loaded
 from tests.helpers.processes.cluster import ProcessCluster, wait_until
+from tests.helpers.processes.fixtures import one_replica
 from tests.helpers.processes.shop import SERVICE, ShopCode, call
 from tests.helpers.releases import command_for
 
 pytestmark = pytest.mark.e2e
 
 
+@one_replica
 def test_a_release_that_was_approved_with_false_declarations_can_be_proposed_again(
     shop: ProcessCluster, code: ShopCode
 ):
@@ -39,6 +41,7 @@ def test_a_release_that_was_approved_with_false_declarations_can_be_proposed_aga
     assert call(shop, "rules") == "2"
 
 
+@one_replica
 def test_replicas_do_not_run_files_placed_next_to_the_release(shop: ProcessCluster, code: ShopCode):
     for name in ("sitecustomize.py", "uvloop.py"):
         (code.directory / name).write_text("import os; os._exit(99)")

@@ -26,7 +26,7 @@ def test_the_doctor_warns_until_the_stores_limit_covers_the_indexes(tmp_path: Pa
 
     source = code.directory / "shop.py"
     source.write_text(source.read_text() + INDEXED)
-    shop = make_shop(tmp_path / "c")
+    shop = make_shop(tmp_path / "c", n=1)
     try:
         shop.up()
         set_limit("3 MiB", revision=0)

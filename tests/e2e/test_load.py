@@ -17,7 +17,7 @@ import bft.sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.test_dev import Author
-from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, make, make_patient, stop, wait_until
+from tests.helpers.processes.cluster import ENVIRONMENT, ProcessCluster, make_lone, make_patient, stop, wait_until
 from tests.helpers.services import stockroom
 
 pytestmark = pytest.mark.e2e
@@ -35,7 +35,7 @@ def cluster(tmp_path_factory) -> Iterator[ProcessCluster]:
         patch.setitem(ENVIRONMENT, "XDG_STATE_HOME", str(folder / "state"))
         patch.setenv("PYTHONPATH", str(folder / "code"), prepend=":")
         patch.syspath_prepend(folder / "code")
-        made = make(folder / "cluster", "--service", "stockroom:Stockroom")
+        made = make_lone(folder / "cluster", "stockroom:Stockroom")
         make_patient(made)
         try:
             made.up()
@@ -175,15 +175,13 @@ def test_a_killed_load_with_an_idempotency_key_simply_continues(moves):
 
 def test_an_outage_ends_the_load_with_the_rows_that_were_sent_in_doubt(moves):
     moves.write(range(MANY))
-    stopped = [moves.cluster.pid(replica) for replica in (2, 3)]
+    pid = moves.cluster.pid(0)
     with moves.under_way("--timeout", "5") as process:
         try:
-            for pid in stopped:
-                os.kill(pid, signal.SIGSTOP)
+            os.kill(pid, signal.SIGSTOP)
             assert "500 in doubt" in process.communicate()[0]
         finally:
-            for pid in stopped:
-                os.kill(pid, signal.SIGCONT)
+            os.kill(pid, signal.SIGCONT)
         assert process.returncode == ExitCode.UNAVAILABLE
     moves.settle_and_finish()
     assert moves.executed() == list(range(MANY))

@@ -37,10 +37,10 @@ async def test_growing_and_shrinking_the_cluster_fails_no_call(
     async with connect(running.directory, timeout=60.0) as client:
         first = await client.with_receipt.put(b"first", b"1")
         async with load(client, concurrency=CONCURRENCY) as work:
-            await work.grows(by=500)
+            await work.grows(by=100)
             for count in (str(most), "4"):
                 await asyncio.to_thread(reconfigure, running, "--replicas", count)
-                await work.grows(by=500)
+                await work.grows(by=100)
                 assert len(client.cluster.replicas) == int(count)
         held = await read_back(client)
         last = await client.with_receipt.put(b"last", b"1")

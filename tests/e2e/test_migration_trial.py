@@ -133,7 +133,7 @@ def test_calls_are_read_from_the_own_host_if_the_policy_lets_nobody_read_the_jou
 def test_an_oversized_row_blocks_the_upgrade_unless_the_trial_is_skipped(
     directory: Path, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop = make_shop(directory)
+    shop = make_shop(directory, n=1)
     shop.up()
     call(shop, "sell", f"item={'x' * 4085}")
     call(shop, "refund", "item=vase")

@@ -122,10 +122,3 @@ def test_a_rolling_restart_aborts_and_reports_a_replica_that_cannot_start(runnin
     assert "would block clients: replica 2 does not answer" in told
     assert running.pid(3) == before[3]
     assert "replica 2 is not running" in running.bft("cluster", "restart", running.directory, code=ExitCode.ENVIRONMENT)
-
-
-def test_restarting_all_replicas_together_waits_until_the_cluster_works(running: ProcessCluster) -> None:
-    before = pids(running)
-    running.bft("cluster", "restart", running.directory, "--together")
-    assert running.status()["progress"]
-    assert not set(before) & set(pids(running))

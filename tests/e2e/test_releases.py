@@ -25,6 +25,7 @@ from bft.protocol.rules.versions import NEWEST
 from bft.storage.first_start import Marker
 from bft.storage.release_note import ReleaseNote
 from tests.helpers.processes.cluster import ProcessCluster, kill, set_protocol, stop, wait_until
+from tests.helpers.processes.fixtures import one_replica
 from tests.helpers.processes.shop import SERVICE, WINDOW, Found, ShopCode, call, make_shop
 from tests.helpers.releases import code_digest, release_of
 
@@ -115,20 +116,22 @@ def test_a_failed_upgrade_leaves_all_replicas_running_and_can_be_repeated(found:
     assert (call(shop, "sell", "item=vase"), findings(shop)) == ("200", "")
 
 
+@one_replica
 def test_a_restore_does_not_replay_batches_with_an_unapproved_release(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
     shop = found()
     shop.up()
     sale = json.loads(call(shop, "sell", "item=vase", "--json"))["seq"]
-    wait_until(lambda: (shop.status()["replicas"][1]["last_executed"] or 0) >= sale)
+    wait_until(lambda: (shop.status()["replicas"][0]["last_executed"] or 0) >= sale)
     stop(shop)
-    shop.bft("backup", shop.replica(1), "--no-fresh", "--out", tmp_path / "backup")
+    shop.bft("backup", shop.replica(0), "--no-fresh", "--out", tmp_path / "backup")
     code.install(price=90)
     restore = ("restore", tmp_path / "backup", "--cluster", shop.directory, "--out", tmp_path / "restored")
     assert "which is the approved release" in shop.bft(*restore)
 
 
+@one_replica
 def test_a_misspelt_suspension_is_refused(found: Found, tmp_path: Path) -> None:
     shop = found()
     shop.up()
@@ -285,15 +288,17 @@ def test_a_replica_refuses_a_state_that_names_no_release(shop: ProcessCluster) -
     assert Marker.of(shop.replica(0)).is_unused
 
 
+@one_replica
 def test_a_script_publishes_the_first_release_as_the_command_does(shop: ProcessCluster):
     cluster = ClusterDirectory.open(shop.directory)
     bring_up(cluster, timeout_s=60)
     wait_until(lambda: all(row["release"]["is_published"] for row in cluster_status(cluster)["replicas"]))
 
 
+@one_replica
 def test_a_script_upgrades_a_service_as_the_command_does(shop: ProcessCluster, code: ShopCode):
     shop.up()
     code.install(version=2)
     cluster = ClusterDirectory.open(shop.directory)
     upgrade_cluster(cluster, trial=False)
-    assert versions_in_force(observe(cluster), Quorums.of(4)).service == 2
+    assert versions_in_force(observe(cluster), Quorums.of(shop.n)).service == 2

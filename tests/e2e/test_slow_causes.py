@@ -14,6 +14,7 @@ from bft.ops.status.finding import Finding, Kind
 from tests.helpers.nodes.cluster import PATIENT, make_cluster, replica_config, running
 from tests.helpers.nodes.proxy import proxy
 from tests.helpers.processes.cluster import wait_until
+from tests.helpers.processes.fixtures import one_replica
 from tests.helpers.processes.shop import Found, ShopCode, call
 
 pytestmark = pytest.mark.e2e
@@ -24,6 +25,7 @@ def findings_of(directory: Path, kind: Kind) -> list[Finding]:
     return [finding for finding in verdict.findings if finding.kind is kind]
 
 
+@one_replica
 def test_the_doctor_reports_an_operation_much_slower_than_its_charged_cost(found: Found, code: ShopCode):
     code.install(refund="library.sleep(0.5)")
     shop = found()

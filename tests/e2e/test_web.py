@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.helpers.processes.cluster import WEB_BIN, ProcessCluster, make, make_patient, stop, wait_until
+from tests.helpers.processes.cluster import WEB_BIN, ProcessCluster, make_lone, make_patient, stop, wait_until
 from tests.helpers.repository import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.skipif(not WEB_BIN, reason="run `make test-web`")]
@@ -85,7 +85,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_key: bool) -> I
     monkeypatch.setenv("HOME", str(tmp_path))  # for gunicorn's control socket
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, (folder, ROOT, ROOT / "crypto"))))
     monkeypatch.syspath_prepend(folder)
-    made = make(folder / "mycluster", "--service", "tickets:Tickets")
+    made = make_lone(folder / "mycluster", "tickets:Tickets")
     make_patient(made)
     try:
         made.up()

@@ -18,6 +18,7 @@ from bft.ops.status.observation import observe
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, HALTED_AT, executed, halt
 from tests.helpers.processes.cluster import ProcessCluster, kill, set_protocol, wait_until
 from tests.helpers.processes.dashboard import fetch, served
+from tests.helpers.processes.fixtures import one_replica
 from tests.helpers.processes.shop import (
     DISCOUNT,
     DISCOUNTED,
@@ -319,13 +320,15 @@ def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
     assert call(shop, "sell", "item=vase") == "100"
 
 
-def test_nested_input_is_refused_by_all_replicas_and_again_in_their_replay(shop: ProcessCluster) -> None:
+@one_replica
+def test_nested_input_is_refused_and_again_in_the_replay(shop: ProcessCluster) -> None:
     shop.up()
     assert call(shop, "parse", "text=[", "times=1000000", code=ExitCode.FAILED).startswith("error: too_deep")
     shop.bft("cluster", "restart", shop.directory, "--together")
     assert call(shop, "parse", "text=[[], []]") == "2"
 
 
+@one_replica
 def test_a_refused_call_has_a_receipt(found: Found, code: ShopCode, tmp_path: Path) -> None:
     code.install(refund=REFUSING)
     shop = found()

@@ -26,7 +26,9 @@ def test_each_execution_version_reproduces_its_recording(version: int, name: str
 
 
 @pytest.mark.parametrize("name", [name for name in RECORDINGS if not name.startswith("depths")])  # they have no batches
-@pytest.mark.parametrize("version", RELEASE_OF_VERSION)
+@pytest.mark.parametrize(
+    "version", [*[pytest.param(old, marks=pytest.mark.slow) for old in (OLDEST, *BETWEEN)], NEWEST]
+)
 def test_a_pause_before_every_batch_changes_no_recording(version: int, name: str, monkeypatch: pytest.MonkeyPatch):
     execute = Script.batch
     pauses = []

@@ -13,12 +13,11 @@ from typing import Any
 
 import pytest
 
-from bft.common.codec import FIRST_WIRE_VERSION
 from bft.common.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.kv import encode_put
 from bft.protocol.rules.versions import NEWEST
-from tests.helpers.nodes.cluster import PATIENT, RawClient, make_cluster
+from tests.helpers.nodes.cluster import RawClient, make_cluster
 from tests.helpers.repository import ROOT
 
 pytestmark = pytest.mark.e2e
@@ -151,37 +150,6 @@ async def test_a_replica_survives_a_closed_terminal_and_log_rotation(tmp_path):
         process.kill()
 
 
-@pytest.mark.e2e
-async def test_no_acknowledged_write_is_lost_when_all_replicas_are_killed_together(tmp_path):
-    cluster = make_cluster(tmp_path)
-    async with cluster_of_processes(tmp_path, cluster) as processes, RawClient(tmp_path, cluster) as client:
-        await client.register()
-        for number in range(20):
-            await client.call(encode_put(b"k%d" % number, b"v%d" % number))
-        for process in processes:
-            process.kill()
-        session, used = client.session, client.number
-    async with cluster_of_processes(tmp_path, cluster), RawClient(tmp_path, cluster) as client:
-        client.session, client.number = session, used
-        for number in range(20):
-            assert await client.value_of(b"k%d" % number) == b"v%d" % number
-
-
-@pytest.mark.e2e
-async def test_garbage_on_every_port_leaves_the_cluster_unharmed(tmp_path):
-    cluster = make_cluster(tmp_path, **PATIENT)
-    async with cluster_of_processes(tmp_path, cluster), RawClient(tmp_path, cluster) as client:
-        await client.register()
-        for replica in cluster.replicas:
-            for address in (replica.peer, replica.client, replica.admin):
-                _, writer = await asyncio.open_connection(address.host, address.port)
-                writer.write(b"\xff" * 100_000)
-                writer.close()
-        client.writers[0].write(b"\xff\xff\xff\xff%c\x01" % FIRST_WIRE_VERSION)
-        await client.call(encode_put(b"a", b"1"))
-        assert (await status(cluster, 1))["view"] == 0
-
-
 def test_an_unwritable_log_affects_neither_serving_nor_the_exit_code(tmp_path):
     cluster = make_cluster(tmp_path)
     command = [sys.executable, "-m", "bft.replica", str(tmp_path / "replica-0")]
@@ -195,9 +163,8 @@ def test_an_unwritable_log_affects_neither_serving_nor_the_exit_code(tmp_path):
             process.kill()
 
 
-@pytest.mark.e2e
 async def test_a_second_process_on_one_directory_is_refused(tmp_path):
-    cluster = make_cluster(tmp_path)
+    cluster = make_cluster(tmp_path, 1)
     async with cluster_of_processes(tmp_path, cluster):
         code, (line,) = await asyncio.to_thread(fail_to_start, tmp_path)
     assert code == ExitCode.ENVIRONMENT

@@ -30,6 +30,7 @@ def test_an_amnesiac_rejoins_an_idle_cluster_whose_primary_is_dead():
     scenario(0, n=7, crash_stop=(0,), lost_disks=1, clients=1, requests=1, checkpoint_interval=2, window=6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "families"),
     [(703293, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK)), (706450, (Family.DUPLICATE, Family.ROLLBACK))],
@@ -49,6 +50,7 @@ def test_crashed_and_byzantine_replicas_together_may_not_exceed_f():
         SimOptions(seed=1, crash_stop=(1,), byzantine=((0, "silent"),))
 
 
+@pytest.mark.slow
 def test_the_checker_does_not_expect_a_lost_answer_to_reveal_amnesia():
     """Replica 0's first answer is lost. It restarts and answers again, but has forgotten the revealing VIEW-CHANGE."""
     Simulation(SimOptions.draw(910, 4)).run()

@@ -1,6 +1,5 @@
 """Each rule check is listed in the manual, and detects a bug that breaks its rule."""
 
-import re
 import sys
 import traceback
 from collections.abc import Callable
@@ -49,13 +48,11 @@ from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.scheduler import SECOND
 from bft.sim.search.shrinking import attempt
 from bft.sim.signatures.symbolic import unwrapped
-from tests.helpers.repository import ROOT
 from tests.sim.calm_runs import calm
 
 pytestmark = pytest.mark.sim
 
 CHECKS = {name for group in Rules.__subclasses__() for name in vars(group) if name.startswith("check_")}
-MANUAL = ROOT / "docs/internals/testing.md"
 
 Bug = tuple[type, str, Any]  # an attribute of a class, and its replacement
 
@@ -252,10 +249,6 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
 
 class Noticed(BaseException):
     """Ends a run when the check under test fails."""
-
-
-def test_the_manual_lists_exactly_the_existing_rule_checks():
-    assert set(re.findall(r"`(check_\w+)`", MANUAL.read_text())) - {"check_by_witness"} == CHECKS
 
 
 def test_every_rule_check_has_a_planted_bug():

@@ -29,7 +29,6 @@ print(simulate(replace(SimOptions.draw(int(sys.argv[1]), int(sys.argv[2])), requ
     [0, 1, 2, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12)]],
 )
 def test_the_guarantees_hold_for_four_replicas_under_random_faults(seed):
-    """`.ci/run` also runs `make sim`, which begins with seed 0."""
     simulate(SimOptions.draw(6 + seed, 4))
 
 
@@ -70,7 +69,7 @@ def test_a_correct_client_is_served_on_a_slow_network_despite_floods():
     assert simulate(SimOptions.draw(30, 7)).events < 2_500_000
 
 
-@pytest.mark.parametrize(("seed", "n"), [(3, 4), (12, 7)])
+@pytest.mark.parametrize(("seed", "n"), [(3, 4), pytest.param(12, 7, marks=pytest.mark.slow)])
 def test_the_trace_does_not_depend_on_the_python_hash_seed(seed, n):
     hashes = {
         subprocess.run(
@@ -201,7 +200,7 @@ def test_dry_runs_under_low_disk_space_do_not_change_results():
     assert scenario(requests=50, low_disks=8, crashes=2, byzantine=((0, "equivocate_one"),)).accepted > 0
 
 
-@pytest.mark.parametrize("n", [4, 7])
+@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 def test_replicas_repair_a_damaged_state_and_keep_working(n):
     run = scenario(n=n, requests=50, damages=6, crashes=2, loss=0.05)
     assert run.coverage["state repaired"] > 0

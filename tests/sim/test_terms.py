@@ -12,6 +12,7 @@ from bft.sim.scheduler import MS, SECOND
 from bft.sim.search.screening import Attack, measure
 from bft.sim.simulation import Simulation
 from bft.sim.violation import Violation
+from tests.helpers.seeds import some_of
 
 pytestmark = pytest.mark.sim
 
@@ -27,7 +28,7 @@ def middle(latencies_ns: list[int]) -> int:
 
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", some_of(2))
 def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
     """Latency returns to normal although no request times out, not even one that waits for the previous batch."""
     # Clients send only a random sample to the backups, which may need almost sixty requests to detect the delay.
@@ -76,6 +77,7 @@ def test_f_faulty_backups_cannot_get_the_primary_deposed_as_slow(n, liars):
         assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
 
+@pytest.mark.slow
 def test_floods_cause_no_timeout_with_two_replicas_down():
     """The flooding clients make the primaries look slow, so the lead keeps passing the replicas that are down."""
     drawn = replace(SimOptions.draw(208, 7), asymmetric_cuts=0, restarts=0, planned_stops=0)

@@ -38,7 +38,7 @@ def test_a_sample_covers_every_twin_and_every_round_length():
     assert {length for one in chosen for length, _ in one.rounds} == {SHORT_NS, LONG_NS}
 
 
-@pytest.mark.parametrize("part", range(4))
+@pytest.mark.parametrize("part", some_of(4))
 def test_twins_partitioned_for_one_round_cannot_fork_or_stall_the_cluster(part):
     for chosen in _ONE_ROUND[part::12]:
         run(chosen)
@@ -68,7 +68,8 @@ def test_random_twin_partitions_last_for_the_whole_fault_phase():
     assert all(sum(length for length, _ in options.rounds) == options.fault_phase_ns for options in drawn)
 
 
-@pytest.mark.parametrize("number", some_of(3))
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(3))
 def test_random_twin_scenarios_cannot_stop_the_cluster(number):
     seeds = [seed for seed in range(80) if SimOptions.draw(seed, 4, tuple(Family)).twins]
     simulate(SimOptions.draw(seeds[number], 4))

@@ -16,7 +16,7 @@ from tests.helpers.programs import skip_unless_required
 from tests.helpers.releases import release_of
 from tests.upgrade.mixed_cluster import PATIENT
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
 FROM_A_SET = "list(set([8, 1, 16, 3]))[0]"  # 8 in the order of the hashes, and 1 in a confined release
 
@@ -99,7 +99,6 @@ def test_the_second_upgrade_confines_a_release_and_the_journal_replays_across_it
     assert call(restored, "sell", "item=vase") == "18"
 
 
-@pytest.mark.slow
 def test_a_release_that_breaks_the_rules_keeps_running(old, shop, code, tmp_path) -> None:
     code.install(price=FROM_A_SET)
     break_the_rules(code)
@@ -120,7 +119,6 @@ def test_a_release_that_breaks_the_rules_keeps_running(old, shop, code, tmp_path
     assert call(restored, "sell", "item=vase") == "16"
 
 
-@pytest.mark.slow
 def test_an_override_of_an_unconfined_release_is_unconfined(old, shop, code) -> None:
     code.install(refund="os._exit(1)")
     start_old(old, shop)

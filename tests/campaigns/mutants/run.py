@@ -143,7 +143,7 @@ def _test_files(*directories: str) -> list[str]:
 def failing_test(tree: Path, stages: list[list[str]]) -> str | None:
     """Return the first test that fails for a reason other than broken code.  Long tests of all stages run last."""
     every = [file for files in stages for file in files]
-    for marks, files in (*(("not campaign", files) for files in stages), ("campaign", every)):
+    for marks, files in (*(("not costly", files) for files in stages), ("costly", every)):
         if test := _first_failure(tree, f"not slow and {marks}", files):
             return test
     return None

@@ -46,7 +46,6 @@ def dev_refuses_strangers(folder: Path) -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_the_tutorial_leads_from_the_first_line_to_a_restored_consortium(tmp_path, monkeypatch):
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}{os.pathsep}{ENVIRONMENT['PATH']}")
     folder = tmp_path / "you"

@@ -16,7 +16,6 @@ pytestmark = pytest.mark.e2e
 START = (ROOT / "docs" / "start.md").read_text()
 
 
-@pytest.mark.slow
 def test_the_start_page_attacks_replace_a_dead_primary_and_expose_a_liar(
     running: ProcessCluster, tmp_path: Path
 ) -> None:

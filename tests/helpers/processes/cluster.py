@@ -5,6 +5,7 @@ import contextlib
 import io
 import json
 import os
+import random
 import re
 import signal
 import subprocess
@@ -19,11 +20,13 @@ import tomli_w
 from bft.cli import main
 from bft.client import Client
 from bft.common.config import load_cluster
-from bft.common.config.cluster import cluster_id
+from bft.common.config.cluster import KEY_VALUE, cluster_id
 from bft.common.config.settings import PROTOCOL
 from bft.consensus.effects import ViewChangeCause
 from bft.errors import BftError
 from bft.governance.policy import Policy
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from tests.helpers.repository import ROOT
@@ -35,6 +38,7 @@ ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # as under `make`, and on a us
 WEB_BIN = os.environ.get("WEB_BIN", "")  # the programs of a virtual environment with the web frameworks and gevent
 WEB_ENVIRONMENT = ENVIRONMENT | {"PYTHONPATH": os.pathsep.join(map(str, (ROOT, ROOT / "crypto")))}
 CONCURRENCY = 8
+PAUSE_S = 0.25  # on average
 
 WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # printed only on a busy machine
 
@@ -77,10 +81,14 @@ class ProcessCluster:
 def make(directory: Path, *options: str) -> ProcessCluster:
     """Create a cluster of four without starting it."""
     cluster = ProcessCluster(directory)
-    cluster.bft(
-        "cluster", "init", cluster.directory, "--replicas", "4", "--base-port", str(free_base_port(7)), *options
-    )
+    cluster.bft("cluster", "init", directory, "--replicas", "4", "--base-port", str(free_base_port(7)), *options)
     return cluster
+
+
+def make_lone(directory: Path, service: str = KEY_VALUE) -> ProcessCluster:
+    """Create a cluster of one replica, which `bft cluster init` refuses to do, without starting it."""
+    create_cluster(directory, MemberPlan(replicas=1, base_port=free_base_port(1)), Terms(service=service))
+    return ProcessCluster(directory, 1)
 
 
 def set_protocol(cluster: ProcessCluster, **parameters: int) -> None:
@@ -168,10 +176,15 @@ def causes_of_view_changes(cluster: ProcessCluster) -> list[str]:
 def wait_until(condition: Callable[[], bool]) -> None:
     """Wait until the condition holds.  The wait has its own limit, because the test's timeout cannot stop a thread."""
     deadline = time.monotonic() + _WAIT_MAX_S
-    while not condition():
+    while True:
+        began_s = time.thread_time()
+        if condition():
+            return
         if time.monotonic() > deadline:
             raise TimeoutError("the condition never held")
-        time.sleep(0.1)
+        # A costly condition, such as a status, would otherwise take the CPU time that the replicas need to meet it.
+        cost_s = time.thread_time() - began_s
+        time.sleep(min(0.1 + 10 * cost_s, 1))
 
 
 @dataclass
@@ -180,18 +193,22 @@ class Load:
 
     done: dict[bytes, bytes] = field(default_factory=dict)  # acknowledged, and read back
     errors: list[str] = field(default_factory=list)
+    wanted: int = 0  # the number of writes that the test is waiting for
 
     async def grows(self, *, by: int) -> None:
         """Wait until `by` more writes have been acknowledged and read back without an error."""
-        wanted = len(self.done) + by
-        while len(self.done) < wanted:
+        self.wanted = len(self.done) + by
+        while len(self.done) < self.wanted:
             assert self.errors == []
             await asyncio.sleep(0.02)
 
 
 @contextlib.asynccontextmanager
-async def load(client: Client, *, concurrency: int = CONCURRENCY) -> AsyncIterator[Load]:
-    """Run workers that write values and read them back until the block ends.  Any error fails the test."""
+async def load(client: Client, *, concurrency: int = CONCURRENCY, pause_s: float = PAUSE_S) -> AsyncIterator[Load]:
+    """Run workers that write values and read them back until the block ends.  Any error fails the test.
+
+    Unless the test is waiting for writes, each worker pauses between them, which leaves CPU time to starting processes.
+    """
     seen = Load()
     stop = asyncio.Event()
 
@@ -209,6 +226,8 @@ async def load(client: Client, *, concurrency: int = CONCURRENCY) -> AsyncIterat
             if entry is None or entry.value != value:
                 seen.errors.append(f"{key!r} does not hold what was written")
             seen.done[key] = value
+            if pause_s and len(seen.done) >= seen.wanted:
+                await asyncio.sleep(random.uniform(0, 2 * pause_s))
 
     async with asyncio.TaskGroup() as tasks:
         for worker in range(concurrency):

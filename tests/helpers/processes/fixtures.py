@@ -7,14 +7,22 @@ from pathlib import Path
 
 import pytest
 
-from tests.helpers.processes.cluster import ProcessCluster, make, make_patient, stop
+from tests.helpers.processes.cluster import ProcessCluster, make, make_lone, make_patient, stop
 from tests.helpers.processes.shop import ShopCode
+
+#: For a test of something other than replication.  Starting replicas takes most of the CPU time of such a test.
+one_replica = pytest.mark.parametrize("cluster_size", [1], ids=["one replica"])
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+def cluster_size() -> int:
+    return 4
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, cluster_size: int) -> Iterator[ProcessCluster]:
     """A cluster that has not been started.  Any process still running at the end is stopped."""
-    cluster = make(tmp_path / "c")
+    cluster = make_lone(tmp_path / "c") if cluster_size == 1 else make(tmp_path / "c")
     yield cluster
     stop(cluster)
 

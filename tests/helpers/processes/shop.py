@@ -76,11 +76,11 @@ class ShopCode:
         os.utime(path, (self._installed, self._installed))  # Python reuses bytecode if the size and mtime match
 
 
-def make_shop(directory: Path, versions: Versions | None = None) -> ProcessCluster:
-    """Create a cluster of four without starting it, by default with the newest versions."""
-    plan = MemberPlan(replicas=4, base_port=free_base_port(7))
+def make_shop(directory: Path, versions: Versions | None = None, *, n: int = 4) -> ProcessCluster:
+    """Create a cluster without starting it, by default with the newest versions."""
+    plan = MemberPlan(replicas=n, base_port=free_base_port(7))
     create_cluster(directory, plan, Terms(service=SERVICE, versions=versions, policy=Policy()))
-    return ProcessCluster(directory)
+    return ProcessCluster(directory, n)
 
 
 def call(cluster: ProcessCluster, *words: str, code: int = 0) -> str:

@@ -1,3 +1,3 @@
-from tests.helpers.processes.fixtures import cluster, running, shared
+from tests.helpers.processes.fixtures import cluster, cluster_size, running, shared
 
-__all__ = ["cluster", "running", "shared"]
+__all__ = ["cluster", "cluster_size", "running", "shared"]

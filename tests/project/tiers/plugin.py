@@ -1,6 +1,6 @@
 """A pytest plugin that chooses the tests of `make test` by their measured CPU time.
 
-costs.json lists the test functions that took more than their allowance.  These get the mark `campaign`, which
+costs.json lists the test functions that took more than their allowance.  These get the mark `costly`, which
 `make test` leaves out, unless they are marked `essential` or catch a mutant cheaply.  A new test is not listed, so it
 runs.
 Every run is measured, and ends with a notice about unlisted tests that were far above their allowance.
@@ -11,7 +11,6 @@ from collections import defaultdict
 from collections.abc import Generator
 from dataclasses import dataclass
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
-from time import monotonic
 from typing import Any, Final
 
 import pytest
@@ -41,7 +40,6 @@ class Cost:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--record-costs", action="store_true", help=f"update {COSTS_FILE} for the tests that pass")
-    parser.addoption("--budget", type=float, metavar="SECONDS", help="skip the tests that have not begun by then")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -65,7 +63,6 @@ class Tiers:
         self._listed: dict[str, float] = json.loads((config.rootpath / COSTS_FILE).read_text())
         self._catchers = set(json.loads((config.rootpath / CATCHERS_FILE).read_text()).values())
         self._measured: dict[str, Cost] = defaultdict(Cost)
-        self._began_s = monotonic()
         self._counted_until_s = 0.0  # a reading of `cpu_time_s`
 
     # --- choosing
@@ -76,18 +73,10 @@ class Tiers:
             name for name, cpu_s in self._listed.items() if name not in self._catchers or cpu_s > _CATCHER_ALLOWANCE_S
         }
         for item in items:
-            if item.get_closest_marker("campaign"):
-                raise pytest.UsageError(
-                    f"{item.nodeid} is marked `campaign`: remove the mark and run `make test-costs`"
-                )
+            if item.get_closest_marker("costly"):
+                raise pytest.UsageError(f"{item.nodeid} is marked `costly`: remove the mark and run `make test-costs`")
             if _function_of(item.nodeid) in costly and not item.get_closest_marker("essential"):
-                item.add_marker("campaign")
-
-    @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_setup(self) -> None:
-        budget_s = self._config.option.budget
-        if budget_s is not None and monotonic() - self._began_s > budget_s:
-            pytest.skip(f"the budget of {budget_s:.0f} s was spent before this test began")
+                item.add_marker("costly")
 
     # --- measuring
 

@@ -35,7 +35,7 @@ def test_seeds(seed): spent.append(0.05)
 
 def run(project: Path, *arguments: str, listed: tuple[str, ...] = (), cpu_s: float = 5, source: str = SOURCE) -> str:
     files = {
-        "pytest.ini": "[pytest]\nmarkers =\n essential\n campaign",
+        "pytest.ini": "[pytest]\nmarkers =\n essential\n costly",
         "test_it.py": source,
         COSTS_FILE: json.dumps({f"test_it.py::test_{name}": cpu_s for name in listed}),
         CATCHERS_FILE: json.dumps({"a mutant": "test_it.py::test_catcher"}),
@@ -58,11 +58,11 @@ def run(project: Path, *arguments: str, listed: tuple[str, ...] = (), cpu_s: flo
 
 
 def test_a_very_costly_catcher_is_deselected(tmp_path):
-    assert "::test_catcher" in run(tmp_path, "--collect-only", "-m", "campaign", listed=("catcher",), cpu_s=2.1)
+    assert "::test_catcher" in run(tmp_path, "--collect-only", "-m", "costly", listed=("catcher",), cpu_s=2.1)
 
 
 def test_costly_tests_are_deselected_unless_they_are_essential_or_catch_mutants(tmp_path):
-    output = run(tmp_path, "--collect-only", "-m", "campaign", listed=("costly", "catcher", "essential"), cpu_s=2)
+    output = run(tmp_path, "--collect-only", "-m", "costly", listed=("costly", "catcher", "essential"), cpu_s=2)
     assert [line for line in output.splitlines() if "::" in line] == ["test_it.py::test_costly"]
 
 
@@ -79,9 +79,5 @@ def test_a_run_names_the_test_that_has_become_slow(tmp_path):
     assert "test_costly took 9.0 s" in notice
 
 
-def test_a_test_cannot_be_marked_as_a_campaign_by_hand(tmp_path):
-    assert "remove the mark" in run(tmp_path, source=SOURCE.replace("essential", "campaign"))
-
-
-def test_no_test_begins_once_the_budget_is_spent(tmp_path):
-    assert "\n15 skipped" in run(tmp_path, "--budget", "0")
+def test_a_test_cannot_be_marked_as_costly_by_hand(tmp_path):
+    assert "remove the mark" in run(tmp_path, source=SOURCE.replace("essential", "costly"))

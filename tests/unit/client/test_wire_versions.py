@@ -11,10 +11,10 @@ from bft.common.net.connection import ConnectionSettings
 from tests.helpers.nodes.cluster import identity_of, make_cluster
 from tests.helpers.nodes.fake_replicas import until
 from tests.unit.common.codec.later_forms import ExamineTenant, add_later_forms
-from tests.unit.common.net.ends import NEW, RELEASE_0_5, End
+from tests.unit.common.net.ends import NEW, RELEASE_0_6, End
 
 
-@pytest.mark.parametrize(("known", "agreed"), [(NEW, 15), (RELEASE_0_5, 14)])
+@pytest.mark.parametrize(("known", "agreed"), [(NEW, 15), (RELEASE_0_6, 14)])
 async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, monkeypatch, known, agreed):
     add_later_forms(monkeypatch)
     make_cluster(tmp_path)
@@ -36,7 +36,7 @@ async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, monkeypa
 async def test_an_admin_request_to_an_outdated_replica_suggests_upgrading_it(tmp_path, monkeypatch):
     add_later_forms(monkeypatch)
     make_cluster(tmp_path)
-    old = End(tmp_path, 0, RELEASE_0_5)
+    old = End(tmp_path, 0, RELEASE_0_6)
     cluster = old.config.cluster
     identity = identity_of(tmp_path, "admin")
     async with old.listening(cluster.replicas[0].client), connected(cluster, 0, identity) as admin:

@@ -15,7 +15,7 @@ from tests.helpers.nodes.cluster import replica_config, replica_identity
 from tests.unit.common.codec.later_forms import SHORT_NEW_VIEW_BOUND
 
 NEW = ("bft/15", "bft/14")  # a release that has the forms of `later_forms`
-RELEASE_0_5 = ("bft/14", "bft/13", "bft/12")
+RELEASE_0_6 = ("bft/14",)
 RELEASE_0_4 = ("bft/13", "bft/12", "bft/11")
 WITHOUT_ALPN = ()
 ANY_PORT = Address("127.0.0.1", 0)

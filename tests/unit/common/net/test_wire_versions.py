@@ -18,7 +18,7 @@ from bft.protocol.messages import FetchBatches
 from tests.helpers.nodes.cluster import identity_of, make_cluster, replica_config, running
 from tests.helpers.nodes.fake_replicas import until
 from tests.unit.common.codec.later_forms import SHORT_NEW_VIEW_BOUND, ShortNewView, add_later_forms
-from tests.unit.common.net.ends import NEW, RELEASE_0_4, RELEASE_0_5, WITHOUT_ALPN, End
+from tests.unit.common.net.ends import NEW, RELEASE_0_4, RELEASE_0_6, WITHOUT_ALPN, End
 
 LATER = ("bft/16", "bft/15")
 OLD_FORM = encode_frame(FetchBatches(7))
@@ -57,8 +57,8 @@ def short_new_view(end: End) -> Any:
     ("offered", "known", "agreed"),
     [
         (NEW, NEW, 15),
-        (NEW, RELEASE_0_5, 14),
-        (RELEASE_0_5, NEW, 14),
+        (NEW, RELEASE_0_6, 14),
+        (RELEASE_0_6, NEW, 14),
         (LATER, NEW, 15),
         (NEW, LATER, 15),
         (NEW[::-1], NEW, 15),
@@ -84,7 +84,7 @@ async def test_status_shows_that_peers_and_admins_negotiated_the_newest_version(
 
 async def test_a_peer_with_an_older_version_affects_only_its_own_connection(directory):
     listener = End(directory, 1, NEW)
-    diallers = [End(directory, 0, NEW), End(directory, 3, RELEASE_0_5), End(directory, 2, NEW)]
+    diallers = [End(directory, 0, NEW), End(directory, 3, RELEASE_0_6), End(directory, 2, NEW)]
     async with listener.listening() as address:
         for dialler in diallers:
             await dialler.dial(address, 1)
@@ -196,14 +196,14 @@ async def test_upgraded_peers_can_exchange_and_verify_a_newer_message_type(direc
 
 
 async def test_a_newer_message_type_is_never_sent_to_an_older_peer(directory):
-    async with pair(directory, NEW, RELEASE_0_5) as (dialler, listener):
+    async with pair(directory, NEW, RELEASE_0_6) as (dialler, listener):
         dialler.say(encode_frame(short_new_view(dialler)), OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
         assert [kind for kind, _ in listener.frames] == [MessageType.FETCH_BATCHES]
 
 
 async def test_a_frame_above_the_agreed_version_closes_the_connection(directory):
-    async with pair(directory, RELEASE_0_5, NEW) as (dialler, listener):
+    async with pair(directory, RELEASE_0_6, NEW) as (dialler, listener):
         dialler.connection._enqueue(encode_frame(short_new_view(dialler)))
         dialler.say(OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)

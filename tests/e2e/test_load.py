@@ -179,10 +179,11 @@ def test_an_outage_ends_the_load_with_the_rows_that_were_sent_in_doubt(moves):
     with moves.under_way("--timeout", "5") as process:
         try:
             os.kill(pid, signal.SIGSTOP)
-            assert "500 in doubt" in process.communicate()[0]
+            (in_doubt,) = re.findall(r"(\d+) in doubt", process.communicate()[0])
         finally:
             os.kill(pid, signal.SIGCONT)
         assert process.returncode == ExitCode.UNAVAILABLE
+    assert 0 < int(in_doubt) <= 500  # at most one window, depending on how much of it was sent
     moves.settle_and_finish()
     assert moves.executed() == list(range(MANY))
 

@@ -78,6 +78,7 @@ def serve(world: Simulation, clients: list[SimulatedClient], seconds: int) -> li
     return calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "change"), CHANGES.values(), ids=CHANGES.keys())
 def test_an_old_client_serves_nine_tenths_of_what_a_new_one_serves(before: Change, change: Change):
     options = SimOptions(

@@ -64,6 +64,7 @@ def follow(old: Release, workload: Workload, folder: Path) -> None:
 def _wait_under(load: Load, condition: Callable[[], bool]) -> None:
     def holds() -> bool:
         load.assert_running()
+        load.hurry()
         return condition()
 
     wait_until(holds)

@@ -1,9 +1,11 @@
 """The SDKs and gateways of both releases as running processes, and the checks of what they recorded."""
 
 import json
+import os
 import socket
 import subprocess
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -48,6 +50,13 @@ class Load:
         self._callers.append(self._start(release, "clients", PROGRAMS / "clients.py", *arguments))
         self.sdks.append(f"{release.version}/sdk")
         self.clients += [f"{release.version}/sdk", f"{release.version}/gateway"]
+
+    def hurry(self) -> None:
+        """End the clients' current pause, because the test is waiting for their calls."""
+        for process in self._callers:
+            assert process.stdin is not None
+            with suppress(BrokenPipeError):  # `assert_running` reports why
+                os.write(process.stdin.fileno(), b"\n")
 
     def finish(self) -> None:
         """Let the clients complete their calls and exit."""

@@ -25,7 +25,7 @@ Status = dict[str, Any]
 REPLICAS: Final = range(4)
 PATIENT: Final = ("--timeout", "120")  # for commands, on a busy machine
 _WAIT_MAX_S: Final = 120
-_POLL_S: Final = 0.2
+_POLL_S: Final = 0.4
 
 
 def status_at(address: Address) -> Status | None:
@@ -137,6 +137,7 @@ class MixedCluster:
         deadline = time.monotonic() + _WAIT_MAX_S
         while not condition():
             self._load.assert_running()
+            self._load.hurry()
             statuses = self._statuses()
             assert time.monotonic() < deadline, f"waited in vain until {description}: {_summary(statuses)}"
             time.sleep(_POLL_S)

@@ -27,7 +27,7 @@ class Form:
     """How thorough a run is."""
 
     protocol: dict[str, int]  # the parameters that differ from the defaults
-    pause_s: float  # after each of a client's rounds of calls
+    pause_s: float  # after each of a client's rounds of calls, unless the test is waiting for them
     first_upgraded: list[tuple[int, int]]  # for each round, the two replicas that get today's code first
 
 

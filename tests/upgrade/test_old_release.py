@@ -38,7 +38,7 @@ def test_upgrading_from_the_old_release_under_load_fails_no_call(
 ) -> None:
     """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short."""
     protocol = {"checkpoint_interval": 8, "window": 32, "archive_batches_max": 16}
-    form = scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)])
+    form = scenario.Form(protocol, pause_s=2, first_upgraded=[(1, 3)])
     scenario.run(old, workload, form, tmp_path)
 
 
@@ -62,6 +62,7 @@ def test_a_consortium_follows_the_changelog_word_by_word_and_no_call_fails(
     changelog.follow(old, workload, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_service_release_that_is_waiting_during_the_upgrade_takes_effect_afterwards(
     old: Release, tmp_path: Path

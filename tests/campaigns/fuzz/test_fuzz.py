@@ -23,7 +23,10 @@ def test_generated_services_match_the_model_across_upgrades(seed):
 
 @pytest.mark.parametrize(
     ("owner", "method"),
-    [(Table, "_move_entries"), (KeySpace, "return_to"), (EventLog, "return_to")],
+    [
+        (Table, "_move_entries"),
+        *[pytest.param(owner, "return_to", marks=pytest.mark.slow) for owner in (KeySpace, EventLog)],
+    ],
 )
 def test_the_fuzzer_detects_an_injected_bug(owner, method, monkeypatch):
     def search() -> None:

@@ -2,6 +2,7 @@
 
     clients.py store|typed CLUSTER GATEWAY_PORT NAME PAUSE_S RECORDS
 
+A client pauses after each round of calls, for PAUSE_S on average, or until a line arrives on the standard input.
 Each result is appended to the file RECORDS as a line of JSON, for the test to judge.  A call that fails ends the
 program.  Both releases run it, so it may use only the public names of 0.6.0.
 """
@@ -14,6 +15,7 @@ import random
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TextIO
 
@@ -185,11 +187,32 @@ class Records:
         self._file.flush()
 
 
-async def call_until(stop: asyncio.Event, name: str, caller: Caller, pause_s: float, records: Records) -> None:
+class Pace:
+    """Decides when the clients begin their next round, and when they stop."""
+
+    def __init__(self, pause_s: float) -> None:
+        self.is_stopped = False
+        self._pause_s = pause_s
+        self._hurried = asyncio.Event()
+
+    async def pause(self, chance: random.Random) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._hurried.wait(), chance.uniform(0, 2 * self._pause_s))
+
+    async def follow_input(self) -> None:
+        reader = asyncio.StreamReader()
+        await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+        async for _ in reader:
+            self._hurried.set()
+            self._hurried.clear()
+        self.is_stopped = True
+
+
+async def call_at(pace: Pace, name: str, caller: Caller, records: Records) -> None:
     """No call is cancelled, so every write that takes effect is recorded."""
     chance = random.Random(name)
     for number in itertools.count():
-        if stop.is_set():
+        if pace.is_stopped:
             return
         key = chance.choice(_KEYS)
         value = f"{name}/{number}"
@@ -205,18 +228,12 @@ async def call_until(stop: asyncio.Event, name: str, caller: Caller, pause_s: fl
         invoked_ns = time.monotonic_ns()
         for cause, refusal in (await caller.provoke_refusals()).items():
             records.add("refusal", name, invoked_ns, cause=cause, code=refusal.code, message=refusal.message)
-        await asyncio.sleep(pause_s)
+        await pace.pause(chance)
 
 
 async def follow(name: str, events: AsyncIterator[str], records: Records) -> None:
     async for event in events:
         records.add("event", name, time.monotonic_ns(), text=event)
-
-
-async def end_of_input() -> None:
-    reader = asyncio.StreamReader()
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    await reader.read()
 
 
 async def main(service: str, cluster: str, port: str, name: str, pause_s: float, records: Records) -> None:
@@ -227,14 +244,13 @@ async def main(service: str, cluster: str, port: str, name: str, pause_s: float,
     ):
         sdk = StoreSdk(client) if service == "store" else TypedSdk(client)
         gateway = EtcdGateway(session) if service == "store" else HttpGateway(session)
-        stop = asyncio.Event()
-        group.create_task(call_until(stop, f"{name}/sdk", sdk, pause_s, records))
-        group.create_task(call_until(stop, f"{name}/gateway", gateway, pause_s, records))
+        pace = Pace(pause_s)
+        group.create_task(call_at(pace, f"{name}/sdk", sdk, records))
+        group.create_task(call_at(pace, f"{name}/gateway", gateway, records))
         endless = [group.create_task(follow(f"{name}/sdk", sdk.events(), records))]
         if isinstance(sdk, StoreSdk):
             endless.append(group.create_task(sdk.write_expiring_keys()))
-        await end_of_input()
-        stop.set()
+        await pace.follow_input()
         for task in endless:
             task.cancel()
 

@@ -43,7 +43,7 @@ test-install: $(READY) ## Install the wheel into a fresh environment, and run th
 	@$(PY) -m pytest -q tests/e2e/test_install.py
 
 test-web: $(READY) .venv-web/.deps ## Run the web examples of docs/coding/client.md under real FastAPI, Django and Celery workers, and the blocking client under gevent
-	@WEB_BIN='$(abspath $(WEB_BIN))' $(PY) -m pytest -q tests/e2e/test_{web,gevent,life_cycle}.py -m slow $(ARGS)
+	@WEB_BIN='$(abspath $(WEB_BIN))' $(PYTEST) tests/e2e/test_{web,gevent,life_cycle}.py -m slow $(ARGS)
 
 # Outside the checkout, so that the tests find neither its files nor its history.
 test-sdist: $(READY) $(TWINE)/.deps ## Build the sdist and a wheel from it, check both with twine, and run `make test` in the unpacked sdist

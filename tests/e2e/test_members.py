@@ -60,6 +60,7 @@ async def test_growing_and_shrinking_the_cluster_fails_no_call(
     await asyncio.to_thread(wait_until, (running.directory / "cluster.epochs").exists)
 
 
+@pytest.mark.slow
 def test_a_replica_that_runs_elsewhere_deletes_its_key_when_it_is_replaced(
     running: ProcessCluster, tmp_path: Path
 ) -> None:

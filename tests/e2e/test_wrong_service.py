@@ -55,6 +55,7 @@ def are_wals_written(cluster: ProcessCluster) -> bool:
 # --- changed results
 
 
+@pytest.mark.slow
 def test_changed_results_abort_a_rolling_restart_and_the_replica_starts_once_the_cause_is_removed(
     found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

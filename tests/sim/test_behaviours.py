@@ -20,7 +20,12 @@ ALLOWED_EVIDENCE = {
     ExpectedEvidence.POSSIBLE: ("none", "liar"),
     ExpectedEvidence.PROVEN: ("liar",),
 }
-EVERY_BEHAVIOUR = pytest.mark.parametrize("entry", CATALOGUE, ids=lambda entry: entry.name)
+
+
+def slow_unless_provable(entry: CatalogueEntry) -> object:
+    """test_story.py checks the safety of every behaviour in a short run."""
+    marks = [] if entry.guilt is ExpectedEvidence.PROVEN else [pytest.mark.slow]
+    return pytest.param(entry, marks=marks, id=entry.name)
 
 
 def scene_for(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
@@ -65,13 +70,13 @@ def assert_view_and_evidence(entry: CatalogueEntry, n: int) -> None:
     assert evidence in ALLOWED_EVIDENCE[entry.guilt]
 
 
-@EVERY_BEHAVIOUR
+@pytest.mark.parametrize("entry", [slow_unless_provable(entry) for entry in CATALOGUE])
 def test_each_byzantine_behaviour_stays_within_its_documented_number_of_view_changes(entry):
     assert_view_and_evidence(entry, 4)
 
 
 @pytest.mark.slow
-@EVERY_BEHAVIOUR
+@pytest.mark.parametrize("entry", CATALOGUE, ids=lambda entry: entry.name)
 def test_the_documented_guarantees_also_hold_among_seven_replicas(entry):
     assert_view_and_evidence(entry, 7)
 

@@ -50,6 +50,7 @@ def test_a_request_flood_delays_correct_clients_only_by_a_bounded_time(behaviour
     assert max(flooded.latencies_ns) < 3 * 18 * 6_000_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", NAMES)
 def test_the_guarantees_hold_with_byzantine_clients_and_a_byzantine_primary_together(behaviour):
     scenario(fault_phase_ns=SECOND, byzantine_clients=(behaviour,), byzantine=((0, "equivocate_one"),), loss=0.02)
@@ -103,6 +104,7 @@ def test_requests_received_before_their_session_is_known_do_not_depose_the_prima
     assert run.view == 1
 
 
+@pytest.mark.slow
 def test_a_replayed_registration_may_open_a_new_session_after_an_eviction():
     """This is harmless, because only the client that registered can use either session."""
     simulate(SimOptions.draw(400143, 4))

@@ -48,5 +48,6 @@ def test_a_damaged_state_is_repaired_before_or_after_a_reconfiguration(seed):
     simulate(SimOptions.draw(seed, 4))
 
 
+@pytest.mark.slow
 def test_replicas_fetch_the_state_from_a_single_source_over_slow_links():
     simulate(SimOptions.draw(200645, 4))

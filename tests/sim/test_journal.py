@@ -33,6 +33,7 @@ def test_the_checker_detects_a_replica_that_never_fetches_missing_segments(monke
         scenario(damages=2)
 
 
+@pytest.mark.slow
 def test_the_checker_detects_a_replica_that_accepts_a_forged_segment(monkeypatch):
     take = RecordsCheck.take
     monkeypatch.setattr(RecordsCheck, "take", lambda check, data: take(check, data) or True)

@@ -24,6 +24,7 @@ def test_every_kind_of_strategy_is_drawn_with_valid_settings(kind):
     assert all(parse(text) for _, text in attack.liars + attack.accomplices)
 
 
+@pytest.mark.slow
 def test_the_equivocator_is_convicted_and_then_replaced():
     row = measure(Attack(4, ((0, "equivocate"),)), "wan", seconds=2)
     assert row.convicted_s is not None

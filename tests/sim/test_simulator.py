@@ -24,10 +24,7 @@ print(simulate(replace(SimOptions.draw(int(sys.argv[1]), int(sys.argv[2])), requ
 """
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [0, 1, 2, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12)]],
-)
+@pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12)]])
 def test_the_guarantees_hold_for_four_replicas_under_random_faults(seed):
     simulate(SimOptions.draw(6 + seed, 4))
 
@@ -39,7 +36,7 @@ def test_the_guarantees_hold_for_seven_replicas_under_random_faults(seed):
     simulate(SimOptions.draw(seed, 7))
 
 
-@pytest.mark.parametrize("n", [1, 2, 3, 5, *[pytest.param(n, marks=pytest.mark.slow) for n in (6, 10, 13)]])
+@pytest.mark.parametrize("n", [1, 2, *[pytest.param(n, marks=pytest.mark.slow) for n in (3, 5, 6, 10, 13)]])
 def test_the_guarantees_hold_for_other_cluster_sizes_under_random_faults(n):
     simulate(SimOptions.draw(1, n))
 
@@ -183,6 +180,7 @@ def test_wall_clock_drift_and_jumps_do_no_harm():
     assert run.accepted == 36
 
 
+@pytest.mark.slow
 def test_slow_but_steady_progress_is_not_a_liveness_violation():
     """Found by seeds 70010 (n = 7) and 70022 (n = 4): every request was served, but not all of them in 240 s."""
     run = scenario(

@@ -45,7 +45,7 @@ def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
 
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("seed", some_of(3))
+@pytest.mark.parametrize("seed", some_of(3, always=1))
 def test_a_replica_left_alone_in_a_view_change_eventually_rejoins(n, seed, monkeypatch):
     """The other replicas have no reason of their own to change the view."""
     monkeypatch.setattr(PrimaryProbe, "chooses", lambda *_, **__: True)  # so that the isolated replica has a timer

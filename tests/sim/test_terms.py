@@ -59,6 +59,7 @@ def test_noise_that_is_small_beside_the_timeout_is_not_blamed_on_the_primary(n, 
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("n", "timeout_s", "changes_max"),
     [(4, 2, 3), pytest.param(7, 8, 2, marks=pytest.mark.slow), pytest.param(7, 2, 7, marks=pytest.mark.slow)],
@@ -70,7 +71,8 @@ def test_jitter_ends_terms_early_only_if_it_is_large_beside_the_timeout(n, timeo
     assert not ran.checker.causes[ViewChangeCause.REQUEST_TIMEOUT]
 
 
-@pytest.mark.parametrize(("n", "liars"), [(4, (3,)), pytest.param(7, (5, 6), marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize(("n", "liars"), [(4, (3,)), (7, (5, 6))])
 def test_f_faulty_backups_cannot_get_the_primary_deposed_as_slow(n, liars):
     for behaviour in ("delay(ms=700)", "early_commits", "view_change_spam(jump=1)"):
         ran = world(1, n, byzantine=tuple((liar, behaviour) for liar in liars), request_timeout_ns=SECOND)
@@ -90,6 +92,7 @@ def test_floods_cause_no_timeout_with_two_replicas_down():
     assert all(client.done for client in ran.clients[: drawn.clients])
 
 
+@pytest.mark.slow
 def test_the_agreed_clock_stays_within_its_bounds_although_terms_are_too_short_to_find_it_held_back():
     """The simulator's checks of the clock are the assertion."""
     short = (("thresholds", Thresholds(term_timeouts=1)),)

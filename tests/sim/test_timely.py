@@ -66,7 +66,7 @@ def test_a_tenant_cannot_depose_the_primary_by_filling_its_quota_there():
     assert timely(seed=38, delay_ns=200_000, tenants=tenants, limits=LONG_TERMS).view_changes == 0
 
 
-@pytest.mark.parametrize("seed", some_of(8))
+@pytest.mark.parametrize("seed", some_of(8, always=2))
 def test_the_guarantees_hold_under_random_attacks(seed):
     simulate(SimOptions.draw_timely(seed, 4))
 

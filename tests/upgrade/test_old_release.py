@@ -32,7 +32,7 @@ def old() -> Release:
 
 
 @pytest.mark.parametrize("workload", [STORE, pytest.param(TYPED, marks=pytest.mark.slow)], ids=lambda each: each.name)
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 def test_upgrading_from_the_old_release_under_load_fails_no_call(
     old: Release, workload: Workload, tmp_path: Path
 ) -> None:

@@ -149,7 +149,7 @@ certified = st.builds(CertifiedBatch, batches, some(signed(commits), least=1))
 def evidence(draw):
     accused = draw(replicas)
     kind = draw(st.sampled_from([Commit, Checkpoint, Prepare, ViewChange, PrePrepare]))
-    views = st.integers(0, 2**62).map(lambda turn: turn * N + accused)
+    views = st.integers(0, 2**64 // N - 1).map(lambda turn: turn * N + accused)
     statements: dict[type, st.SearchStrategy[Any]] = {
         PrePrepare: st.builds(PrePrepare, views, numbers, digests, st.just(accused)),
         Prepare: st.builds(Prepare, signed(pre_prepares), st.just(accused)),

@@ -192,7 +192,7 @@ async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operato
     cluster.up()
     async with bft.connect(cluster.directory) as client:
         await client.put(b"key", b"to be damaged" + LONG)
-        async with load(client, pause_s=0):  # past the batches that the WAL would replay
+        async with load(client):  # past the batches that the WAL would replay
             await asyncio.to_thread(wait_until, lambda: status(cluster, 3)["snapshot_seq"] >= 32)
         os.kill(cluster.pid(3), signal.SIGKILL if how == "a read meets it" else signal.SIGSEGV)
         await asyncio.to_thread(wait_until, lambda: launcher.find(cluster.replica(3)) is None)

@@ -173,7 +173,7 @@ def test_the_start_script_runs_one_replica(cluster: ProcessCluster) -> None:
 
 async def test_killing_a_backup_and_then_the_primary_fails_no_call_and_both_catch_up(running: ProcessCluster) -> None:
     async with connect(running.directory, timeout=60.0) as client:
-        async with load(client, pause_s=0) as work:
+        async with load(client) as work:
             for after_primary in (3, 0):
                 await work.grows(by=100)
                 victim = (await asyncio.to_thread(primary_of, running) + after_primary) % 4

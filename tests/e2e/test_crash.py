@@ -69,7 +69,7 @@ async def crash_again_and_again(cluster: ProcessCluster, rounds: int, seed: int)
     chance = random.Random(seed)
     kinds = {"one": 1, "f+1": 2, "all": cluster.n}
     took: dict[str, list[float]] = {kind: [] for kind in kinds}
-    async with connect(cluster.directory, timeout=100.0) as client, load(client, pause_s=0) as work:
+    async with connect(cluster.directory, timeout=100.0) as client, load(client) as work:
         for number in range(rounds):
             kind = list(kinds)[number % len(kinds)]
             victims = chance.sample(range(cluster.n), kinds[kind])
@@ -169,7 +169,7 @@ async def test_a_failed_fsync_stops_the_replica_before_it_sends_dependent_messag
     replica_dir = recorded.replica(victim)
     unsaid: list[Statement] = []
     heard: set[Statement] = set()
-    async with connect(recorded.directory, timeout=100.0) as client, load(client) as work:
+    async with connect(recorded.directory, timeout=100.0) as client, load(client, pause_s=0.25) as work:
         for number in range(60, 70):  # until a group other than a seal fails
             await asyncio.to_thread(kill_at_once, recorded, [victim])
             trace = recorded.directory / "trace"

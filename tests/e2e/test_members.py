@@ -36,7 +36,7 @@ async def test_growing_and_shrinking_the_cluster_fails_no_call(
     """A client with only the first cluster.toml finds the current replicas, and old and new receipts verify."""
     async with connect(running.directory, timeout=60.0) as client:
         first = await client.with_receipt.put(b"first", b"1")
-        async with load(client, concurrency=CONCURRENCY) as work:
+        async with load(client, concurrency=CONCURRENCY, pause_s=0.25) as work:
             await work.grows(by=100)
             for count in (str(most), "4"):
                 await asyncio.to_thread(reconfigure, running, "--replicas", count)

@@ -27,9 +27,8 @@ _ATTEMPTS_MAX: Final = 3  # another archive of the cluster may have advanced the
 _SIZE: Final = re.compile(rb"(0|[1-9][0-9]{0,18})\n")
 _SHOWN_BYTES: Final = 100
 
-type Prover = Callable[
-    [int], bytes | None
-]  # the consistency proof from an earlier size; None if the hashes are missing
+# The consistency proof from an earlier size; None if the hashes are missing.
+type Prover = Callable[[int], bytes | None]
 
 
 class Witness(NamedTuple):

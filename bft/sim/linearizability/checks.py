@@ -54,9 +54,8 @@ _BAD_LISTING: Final = "the result contains keys that are out of order or outside
 
 type _Span = tuple[int, int | None]  # when an operation may have taken effect, in any unit
 type _Place = tuple[int, int]  # first and last possible rank in the order of the witnesses
-type _Timing = tuple[
-    list[_Span], dict[int, int]
-]  # also: the operation that keeps each operation from taking effect earlier
+# The spans, and for each operation the one that keeps it from taking effect earlier.
+type _Timing = tuple[list[_Span], dict[int, int]]
 type _Meaning = tuple[int, int]  # `requires` and `writes` of a Step
 
 

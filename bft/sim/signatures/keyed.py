@@ -30,9 +30,8 @@ from bft_crypto.signatures import Domain
 _DOMAIN = Domain("simulated", 1)
 _SIGNATURE_SIZE = 64
 
-type _Signature = tuple[
-    int, bytes, bytes
-]  # the kind of statement, its payload (which names the signer) and the signature
+# The kind of statement, its payload (which names the signer) and the signature.
+type _Signature = tuple[int, bytes, bytes]
 
 
 class _CheckingAuthenticator(Authenticator):

@@ -38,7 +38,6 @@ ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # as under `make`, and on a us
 WEB_BIN = os.environ.get("WEB_BIN", "")  # the programs of a virtual environment with the web frameworks and gevent
 WEB_ENVIRONMENT = ENVIRONMENT | {"PYTHONPATH": os.pathsep.join(map(str, (ROOT, ROOT / "crypto")))}
 CONCURRENCY = 8
-PAUSE_S = 0.25  # on average
 
 WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # printed only on a busy machine
 
@@ -204,10 +203,11 @@ class Load:
 
 
 @contextlib.asynccontextmanager
-async def load(client: Client, *, concurrency: int = CONCURRENCY, pause_s: float = PAUSE_S) -> AsyncIterator[Load]:
+async def load(client: Client, *, concurrency: int = CONCURRENCY, pause_s: float = 0) -> AsyncIterator[Load]:
     """Run workers that write values and read them back until the block ends.  Any error fails the test.
 
-    Unless the test is waiting for writes, each worker pauses between them, which leaves CPU time to starting processes.
+    With `pause_s`, each worker pauses that long on average after a write, unless the test is waiting in `grows`.  That
+    leaves CPU time to starting processes.
     """
     seen = Load()
     stop = asyncio.Event()

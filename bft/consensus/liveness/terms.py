@@ -4,7 +4,7 @@ A backup does not ask why a primary is slow.  A needless view change is cheap, a
 whatever faulty replicas and hostile tenants do to the measurements.  T is the request timeout.
 
 1. A backup measures how long each small request waits, from its arrival here to its execution.  Clients send a sample
-   of their requests to all replicas (see ``bft.client.protocol.primary_probe``).
+   of their requests to all replicas (see ``bft.client.protocol.primary_probe``).  Registrations are not measured.
 2. A tenant's *par* is its lowest mean wait under the last f + 1 other primaries.  If the current primary is faulty,
    two of those were correct.  All tenants together count as one more tenant.
 3. What a tenant waits beyond 1.5 times its par is *lost time*.  Shorter waits make up for it, and save up to T.
@@ -41,7 +41,7 @@ from bft.consensus.ports import BatchOutcomes
 from bft.consensus.scheduling.admission import TENANTS
 from bft.consensus.view_change import ViewChanges
 from bft.protocol.cost import Tenant, declared
-from bft.protocol.messages import ReplicaId, RequestId
+from bft.protocol.messages import ReplicaId, RequestId, RequestKind
 from bft.protocol.ration import Ration
 from bft.protocol.rules.prices import SMALL
 
@@ -249,9 +249,12 @@ class Terms:
         return {tenant: ns for tenant, ns in arrivals_ns.items() if ns <= overtaken_ns.get(tenant, ns)}
 
     def _arrivals(self, request_ids: Iterable[RequestId]) -> dict[Tenant | None, int]:
-        """Return the earliest arrival among those of the requests that are pending, by tenant."""
+        """Return the earliest arrival among those of the requests that are pending and measured, by tenant."""
         arrivals_ns: dict[Tenant | None, int] = {}
         for pending in filter(None, map(self._pending.pool.get, request_ids)):
+            # Clients register before their load begins, so these waits would set the par of an idle cluster.
+            if pending.request.message.kind is RequestKind.REGISTER:
+                continue
             for tenant in (_EVERYONE, pending.tenant):
                 arrivals_ns[tenant] = min(pending.arrived_ns, arrivals_ns.get(tenant, pending.arrived_ns))
         return arrivals_ns

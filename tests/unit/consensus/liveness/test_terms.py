@@ -59,6 +59,13 @@ class Backup:
         self.stage.step(ClientRequest(request, symbolic_name(client)))
         return request
 
+    def register(self, number: int) -> Authenticated[Request]:
+        client = (b"client %d" % number).ljust(32, b".")
+        message = Request(client, 0, self.stage.now.wall_ns, 0, RequestKind.REGISTER, (symbolic_certificate(client),))
+        request = self.stage.registry.mint(message)
+        self.stage.step(ClientRequest(request, symbolic_name(client)))
+        return request
+
     def execute(self, *requests: Authenticated[Request]) -> None:
         seq = self.replica.last_executed + 1
         self.stage.order(seq, *requests, view=self.replica.view)
@@ -127,6 +134,25 @@ def test_a_trial_is_over_once_requests_have_waited_for_a_quarter_of_the_timeout(
 def test_a_trial_reports_the_mean_wait_but_blames_nobody(backup):
     backup.calls(5, took_ms=100)
     assert (backup.measured.mean_ns, backup.measured.tolerated_ns, backup.measured.lost_ns) == (100 * MS, 0, 0)
+
+
+def test_clients_that_register_one_by_one_set_no_par_for_their_load(backup):
+    for number in range(40):
+        registration = backup.register(number)
+        backup.wait(15)
+        backup.execute(registration)
+    assert backup.complaint is None, "the trial has not even begun"
+    backup.calls(4, took_ms=150)
+    backup.next_primary()
+    backup.calls(20, took_ms=150)
+    assert backup.complaint is None
+
+
+def test_a_delayed_registration_does_not_hide_the_waits_of_later_requests(backup):
+    backup.register(0)
+    backup.wait(100)
+    backup.calls(1, took_ms=20)
+    assert backup.replica._terms._waits[None].mean_ns == 20 * MS
 
 
 def test_a_frozen_primary_is_slow_even_in_a_trial(backup):

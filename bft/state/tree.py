@@ -37,7 +37,8 @@ class Tree:
         leaf = self._leaf_for(key)
         at = bisect_left(leaf.keys, key)
         if at < len(leaf.keys) and leaf.keys[at] == key:
-            return self.value_at(leaf, at), leaf.sizes[at]
+            value = leaf.values[at]
+            return value if type(value) is bytes else self._long_value(leaf, at), leaf.sizes[at]
         return None, None
 
     def size_of(self, key: bytes) -> int | None:
@@ -48,7 +49,10 @@ class Tree:
 
     def value_at(self, leaf: TreeNode, at: int) -> bytes:
         value: bytes | int = leaf.values[at]
-        return value if isinstance(value, bytes) else record_value(self.blocks.read(name_of(value, leaf.links[at])))
+        return value if type(value) is bytes else self._long_value(leaf, at)
+
+    def _long_value(self, leaf: TreeNode, at: int) -> bytes:
+        return record_value(self.blocks.read(name_of(leaf.values[at], leaf.links[at])))
 
     def items(self, low: bytes = b"", high: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and values in a range, in order."""
@@ -83,7 +87,7 @@ class Tree:
     def _leaf_for(self, key: bytes) -> TreeNode:
         link = self._top
         while True:  # helpers are inlined here, because every read and write runs this loop
-            node = self.blocks.node(link) if isinstance(link, bytes) else link
+            node = link if isinstance(link, TreeNode) else self.blocks.node(link)
             if not node.height:
                 return node
             link = node.links[bisect_right(node.keys, key, 1) - 1]

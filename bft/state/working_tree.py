@@ -37,6 +37,7 @@ from bft.state.nodes import (
     name_of,
     record_outline,
 )
+from bft.state.quotas import Usage
 from bft.state.snapshot import Snapshot
 from bft.state.tree import Tree, child_for
 
@@ -60,6 +61,8 @@ class WorkingTree(Tree):
     A *hot* key has a short value in a changed leaf.  Replacing that value with one of the same length and size affects
     neither the shape nor any generation.  Such a value is therefore kept in a dictionary until the leaf is stored, so
     the key can be read and written without walking the tree.
+
+    A write does not update the totals in its leaf's ancestors.  That waits until a node is stored or `usage` is called.
     """
 
     def __init__(
@@ -81,6 +84,7 @@ class WorkingTree(Tree):
         self._borrowed_bytes = 0  # from the cache, for the changed nodes
         self._applicants = 0  # leaves that were opened while the changed nodes were nearly at their limit
         self._hot: Final[dict[bytes, tuple[bytes, int]]] = {}  # value and size
+        self._unsummed: Final[set[TreeNode]] = set()  # changed nodes whose totals their parents do not have yet
         self.long_keys = 0  # the number of long keys; the owner saves it with each snapshot
         self.grown = 0  # the growth of the records since the base, in bytes
         self.replaced = 0  # bytes of the latest snapshot's blocks that have left the tree but are still on disk
@@ -120,11 +124,18 @@ class WorkingTree(Tree):
         return grown, replaced
 
     def find(self, key: bytes) -> tuple[bytes, int] | tuple[None, None]:
-        return self._hot.get(key) or super().find(key)
+        return self._hot.get(key) or Tree.find(self, key)
 
     def value_at(self, leaf: TreeNode, at: int) -> bytes:
         hot = self._hot.get(leaf.keys[at])
-        return hot[0] if hot else super().value_at(leaf, at)
+        value: bytes | int = leaf.values[at] if hot is None else hot[0]
+        return value if type(value) is bytes else self._long_value(leaf, at)
+
+    def usage(self, low: bytes = b"", high: bytes | None = None) -> Usage:
+        while self._unsummed:  # each round reaches one level higher
+            for node in list(self._unsummed):
+                self._sum_up(node)
+        return super().usage(low, high)
 
     # --- writes
 
@@ -140,10 +151,11 @@ class WorkingTree(Tree):
             hot[key] = value, size
             return
         leaf = self._leaf_for(key)
-        at = bisect_left(leaf.keys, key)
+        keys = leaf.keys
+        at = bisect_left(keys, key)
         if held is not None:
             leaf.values[at] = hot.pop(key)[0]
-        is_new = at == len(leaf.keys) or leaf.keys[at] != key
+        is_new = at == len(keys) or keys[at] != key
         link = sha256(record_outline(key, value)).digest() if len(value) > INLINE_VALUE_BYTES_MAX else None
         is_same = not is_new and (leaf.values[at] == value if link is None else leaf.links[at] == link)
         if is_same and leaf.sizes[at] == size:
@@ -154,13 +166,12 @@ class WorkingTree(Tree):
             stays_changed = self._admit_leaf()
             leaf = self._open_path(key)
         if is_new:
-            self._insert_key(leaf, at, key)
-        if not is_same:
+            self._insert(leaf, at, key, value if link is None else b"")
+        if not is_same and (link is not None or not is_new):
             self._replace_value(leaf, at, value, link)
+        leaf.sizes[at] = size
+        self._unsummed.add(leaf)
         self._changed.move_to_end(leaf)
-        if is_new or size != leaf.sizes[at]:
-            self._note_change(leaf, key, size - leaf.sizes[at], is_new)
-            leaf.sizes[at] = size
         if not is_as_long:
             self._split_if_large(leaf, at)
         if not stays_changed:
@@ -184,16 +195,19 @@ class WorkingTree(Tree):
         self._applicants += 1
         return self._applicants % _ADMITTED_ONE_IN == 0
 
-    def _insert_key(self, leaf: TreeNode, at: int, key: bytes) -> None:
-        """Add an entry with an empty value and the size 0."""
+    def _insert(self, leaf: TreeNode, at: int, key: bytes, short_value: bytes) -> None:
+        """Add an entry with the size 0."""
         leaf.keys.insert(at, key)
         leaf.sizes.insert(at, 0)
-        leaf.values.insert(at, b"")
+        leaf.values.insert(at, short_value)
         leaf.links.insert(at, None)
-        self._grow(leaf, ENTRY_MEMORY_BYTES + len(key))
-        self.grown += LEAF_ENTRY_BYTES + len(key)
+        length = len(key) + len(short_value)
+        self._grow(leaf, ENTRY_MEMORY_BYTES + length)
+        self.grown += LEAF_ENTRY_BYTES + length
         if len(key) > LONG_KEY_BYTES:
             self.long_keys += 1
+        if at == 0:
+            self._lower_separators(leaf, key)
 
     def _replace_value(self, leaf: TreeNode, at: int, value: bytes, link: bytes | None) -> None:
         """Replace a value in a leaf.  `link` is the record's hash if the value is long, and otherwise None."""
@@ -224,24 +238,35 @@ class WorkingTree(Tree):
             return
         if len(key) > LONG_KEY_BYTES:
             self.long_keys -= 1
-        node = self._open_path(key)
-        old = node.values[at]
-        self.grown -= LEAF_ENTRY_BYTES + len(key) + (self._drop_long_value(node, at) if type(old) is int else len(old))
-        self._changed.move_to_end(node)
-        self._note_change(node, key, -node.sizes[at], -1)
-        self._remove_entries(node, slice(at, at + 1))
+        if leaf not in self._changed:
+            leaf = self._open_path(key)
+        old = leaf.values[at]
+        length = len(key) + (len(old) if type(old) is bytes else 0)
+        self.grown -= LEAF_ENTRY_BYTES + length + (self._drop_long_value(leaf, at) if type(old) is int else 0)
+        del leaf.keys[at], leaf.sizes[at], leaf.values[at], leaf.links[at]
+        self._grow(leaf, -ENTRY_MEMORY_BYTES - length)
+        self._unsummed.add(leaf)
+        self._changed.move_to_end(leaf)
+        if at == 0:
+            self._repair_ancestors(leaf, key)
+        if self.changed_bytes > self._borrowed_bytes:
+            self.store_nodes(CHANGED_NODES_MAX)
+
+    def _repair_ancestors(self, node: TreeNode, deleted: bytes) -> None:
+        """Remove the nodes and separators that are no longer needed after a leaf has lost its first key."""
+        at = 0
         while not node.keys and (parent := self._changed[node]) is not None:
             self._forget(node)
             node = parent
-            at = child_for(parent, key)
+            at = child_for(parent, deleted)
             self._remove_entries(node, slice(at, at + 1))
+            self._unsummed.add(node)
         if at == 0 and node.keys:
-            self._shorten_separators(node, key)
+            self._shorten_separators(node, deleted)
         while (top := self._node(self._top)).height and len(top.keys) == 1:
             self._forget(top)
             child = self._top = top.links[0] if isinstance(top.links[0], TreeNode) else self._open(top.links[0], None)
             self._changed[child] = None
-        self.store_nodes(CHANGED_NODES_MAX)
 
     def _open_path(self, key: bytes) -> TreeNode:
         """Mark every node from the top to the leaf for `key` as changed, and return the leaf."""
@@ -267,6 +292,7 @@ class WorkingTree(Tree):
     def _forget(self, node: TreeNode) -> TreeNode | None:
         """Stop tracking a node as changed, and return its parent."""
         self.changed_bytes -= node.memory_bytes
+        self._unsummed.discard(node)
         return self._changed.pop(node)
 
     def _grow(self, node: TreeNode, memory_bytes: int) -> None:
@@ -280,15 +306,21 @@ class WorkingTree(Tree):
         del node.keys[places], node.sizes[places], node.values[places], node.counts[places], node.links[places]
         return memory_bytes
 
-    def _note_change(self, node: TreeNode, key: bytes, grown: int, added: int) -> None:
-        """Update a leaf's ancestors after it has gained `grown` bytes and `added` records."""
-        while (parent := self._changed[node]) is not None:
-            at = child_for(parent, key)
-            parent.sizes[at] += grown
-            parent.counts[at] += added
-            if key < parent.keys[at]:
-                self._grow(parent, len(key) - len(parent.keys[at]))
-                parent.keys[at] = key
+    def _sum_up(self, node: TreeNode) -> None:
+        """Pass a node's totals on to its parent."""
+        self._unsummed.remove(node)
+        parent = self._changed[node]
+        if parent is not None:
+            at = child_for(parent, node.keys[0])
+            parent.sizes[at] = sum(node.sizes)
+            parent.counts[at] = node.count
+            self._unsummed.add(parent)
+
+    def _lower_separators(self, node: TreeNode, inserted: bytes) -> None:
+        """Make the separators before a leaf cover its new first key."""
+        while (parent := self._changed[node]) is not None and inserted < parent.keys[0]:
+            self._grow(parent, len(inserted) - len(parent.keys[0]))
+            parent.keys[0] = inserted
             node = parent
 
     def _shorten_separators(self, node: TreeNode, deleted: bytes) -> None:
@@ -308,7 +340,11 @@ class WorkingTree(Tree):
 
     def _split_if_large(self, node: TreeNode, at: int) -> None:
         """Split a large node after entry `at`, but not before the middle, so that sequential keys leave full nodes."""
-        if len(node.keys) < 2 * PART_ENTRIES_MIN or _bytes_of(node) <= NODE_BYTES_MAX:
+        count = len(node.keys)
+        entry_bytes = CHILD_ENTRY_BYTES if node.height else LEAF_ENTRY_BYTES
+        # This approximates the length of the block.  It decides splits, so `memory_bytes` must be exact.
+        length = node.memory_bytes - NODE_MEMORY_BYTES - (ENTRY_MEMORY_BYTES - entry_bytes) * count
+        if length <= NODE_BYTES_MAX or count < 2 * PART_ENTRIES_MIN:
             return
         moved = slice(min(max(at + 1, len(node.keys) // 2), len(node.keys) - PART_ENTRIES_MIN), None)
         entries = (node.keys[moved], node.sizes[moved], node.values[moved], node.counts[moved], node.links[moved])
@@ -326,8 +362,9 @@ class WorkingTree(Tree):
         parent.keys.insert(at + 1, right.keys[0] if node.height else _separator(node.keys[-1], right.keys[0]))
         parent.links.insert(at + 1, right)
         self._grow(parent, ENTRY_MEMORY_BYTES + len(parent.keys[at + 1]))
-        parent.sizes[at : at + 1] = sum(node.sizes), sum(right.sizes)
-        parent.counts[at : at + 1] = node.count, right.count
+        parent.sizes.insert(at + 1, 0)
+        parent.counts.insert(at + 1, 0)
+        self._unsummed.update([node, right])
         self._split_if_large(parent, at + 1)
         self._split_if_large(node, 0)
         self._split_if_large(right, 0)
@@ -389,6 +426,8 @@ class WorkingTree(Tree):
                 links[at] = sha256(record_outline(key, node.values[at])).digest()
         name, block = encode_node(node)
         self.blocks.write(name, block)
+        if node in self._unsummed:
+            self._sum_up(node)
         parent = self._forget(node)
         if parent is None:
             self._top = name
@@ -401,12 +440,6 @@ def _length_at(leaf: TreeNode, at: int) -> int:
     """Return the length of a short value, or the accounted length of a long one."""
     value = leaf.values[at]
     return len(value) if type(value) is bytes else leaf.sizes[at] - len(leaf.keys[at])
-
-
-def _bytes_of(node: TreeNode) -> int:
-    """Return the approximate length of a changed node's block.  It decides splits, so `memory_bytes` must be exact."""
-    each = CHILD_ENTRY_BYTES if node.height else LEAF_ENTRY_BYTES
-    return node.memory_bytes - NODE_MEMORY_BYTES - (ENTRY_MEMORY_BYTES - each) * len(node.keys)
 
 
 def _separator(left: bytes, right: bytes) -> bytes:

@@ -108,8 +108,8 @@ def _write_node_without_hot_values(tree, node, write_node=WorkingTree._write_nod
     return write_node(tree, node)
 
 
-def _insert_uncounted_key(tree, *arguments, insert_key=WorkingTree._insert_key):
-    insert_key(tree, *arguments)
+def _insert_uncounted_key(tree, *arguments, insert=WorkingTree._insert):
+    insert(tree, *arguments)
     tree.long_keys = 0
 
 
@@ -122,9 +122,14 @@ def _delete_at_once(collector, name, _generation):
     [
         (WorkingTree, "delete", lambda *_: None, "a read differs|a range has the wrong keys"),
         (WorkingTree, "_write_node", _write_node_without_hot_values, "a checkpoint differs from the writes"),
-        (WorkingTree, "_note_change", lambda *_: None, "the usage of a range|the wrong totals"),
+        (
+            WorkingTree,
+            "_sum_up",
+            lambda tree, node: tree._unsummed.remove(node),
+            "the usage of a range|the wrong totals",
+        ),
         (WorkingTree, "_grow", lambda *_: None, "the memory of the changed nodes is miscounted"),
-        (WorkingTree, "_insert_key", _insert_uncounted_key, "the long keys are miscounted"),
+        (WorkingTree, "_insert", _insert_uncounted_key, "the long keys are miscounted"),
         (Blocks, "_evict", lambda *_: None, "the cached nodes exceed their memory"),
         (GarbageCollector, "on_drop", _delete_at_once, "a block of a kept snapshot was deleted"),
     ],

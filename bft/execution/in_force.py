@@ -33,6 +33,7 @@ class InForce:
         self._pending_settings: Mapping[str, int] | None = None  # in force after this batch
         self.versions = Versions(NEWEST, calls.service.version)
         self._pending_versions: Versions | None = None  # in force after this batch
+        self.use_versions(self.versions)
         self.releases: Final = Releases(self.records)
 
     @property
@@ -121,7 +122,7 @@ class InForce:
         """Put `versions` in force.  `RunningRelease.choose` then finds out whether this process can execute them."""
         self.versions = versions
         self._pending_versions = None
-        self._keys.rules = nearest_rules(versions.bft)
+        self._keys.rules = nearest_rules(versions.bft, is_own_service=not self._calls.has_hooks)
 
     # --- the release
 

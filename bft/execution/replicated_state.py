@@ -93,6 +93,7 @@ class ReplicatedState:
         self.position.time_ns = time_ns
         self._workspace.events.kept.clear()
         self.timers.run_due()
+        self._store.application.uncharged_work = 0  # no tenant pays for timers
 
     def apply_all(
         self,
@@ -120,6 +121,13 @@ class ReplicatedState:
             is_query=is_query,
             number=number,
         )
+
+    def take_uncharged_cost(self) -> int:
+        """Return the cost since the last call that depends on the tree's shape, and so must affect no result."""
+        keys = self._store.application
+        cost = keys.uncharged_work // keys.rules.prices.work_per_cost_unit
+        keys.uncharged_work = 0
+        return cost
 
     def take_events(self, request: int) -> list[Emitted]:
         """Return the events emitted since the last call or the start of the batch, attributed to index `request`."""

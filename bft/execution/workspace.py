@@ -55,7 +55,7 @@ class Workspace:
         self._lent_keys: Final[KeySpace | UncountedStore] = self.keys if calls.has_hooks else UncountedStore(self.keys)
         self._emit: Final = self.events.emit if calls.has_hooks else never_counted(self.events.emit)
         self._grants_of: Final = self._grants if calls.has_hooks else never_counted(self._grants)
-        self._read_view: Final = ReadView(self._lent_keys)
+        self._read_view: Final = ReadView(self._lent_keys, ReadView(self.keys))
 
     @property
     def read_view(self) -> ReadView:

@@ -25,6 +25,7 @@ from bft.protocol.contract.canonical import (
 from bft.protocol.contract.state_machine import ReadContext
 from bft.protocol.rules.limits import DIGITS_MAX
 from bft.protocol.rules.refusals import TypedRefusal
+from bft.protocol.rules.versions import Rules
 from bft.protocol.values.call_encoding import encode_call, encode_renamed_call
 from bft.protocol.values.codec import Codec
 from bft.protocol.values.marks import Names, renames_of, require_distinct, require_version
@@ -45,6 +46,11 @@ def _lenient_writer(schema: Schema) -> Writer:
     """Leave other values unchanged, because a newer version may have made the scalar one member of a union."""
     write = scalar_writer(schema)
     return lambda value: write(value) if isinstance(value, SCALARS) else value
+
+
+def _msgspec_may_err(json: bytes) -> bool:
+    """Return whether msgspec could accept a number that is too long, or let `$` match before a final newline."""
+    return (BACKSLASH in json and b'\\n"' in json) or (len(json) > DIGITS_MAX and has_long_number(json))
 
 
 class Method:
@@ -120,9 +126,8 @@ class Method:
         self.head = b'["%s"' % self.names.first.encode()
         self.arguments: Codec[Any] = Codec(arguments, where, from_callers=self.has_callers)
         self.result: Codec[Any] = Codec(hints["return"], f"the result of {where}")
-        is_plain = not self.arguments.has_retired and self.arguments.write_scalars is None
-        # From this version on, msgspec accepts the same calls as our own validation.
-        self._plain_since = self.arguments.newest if is_plain else inf
+        # From this version on, the Python types describe the same calls as the declaration.
+        self._plain_since = inf if self.arguments.has_retired else self.arguments.newest
         self._has_renamed_argument = any(each != first for each, first in stored.items())
         self._signature = whole.replace(parameters=parameters[2:])
         self._decode_call = msgspec.json.Decoder(tuple[str, arguments]).decode  # type: ignore[valid-type]
@@ -184,8 +189,7 @@ class Method:
             encoded = self._sendable.dumps_typed(record)
         except Exception:  # noqa: BLE001 - e.g. from a record's `__post_init__`; validation must come first
             return None
-        # msgspec does not limit digits, and lets the `$` of a pattern match before a final newline.
-        return None if has_long_number(encoded) or b'\\n"' in encoded else encoded
+        return None if _msgspec_may_err(encoded) else encoded
 
     def _checked_call(self, given: dict[str, Any]) -> bytes:
         """Encode a call with our own validation, which is authoritative and words every error."""
@@ -248,30 +252,36 @@ class Method:
     def arguments_of(self, ctx: ReadContext, call: bytes) -> Struct:
         """Decode the arguments of a call, which may be any bytes that begin with `head`.  Raises ApplicationError.
 
-        Our own validation is authoritative.  It is skipped in the common case where it cannot disagree with msgspec: a
-        short call without escapes that is already in canonical form.  The work charged depends only on the bytes and
-        the declaration in force, because code that knows a later version may validate a call that earlier code skips.
+        Our own validation is authoritative.  It is skipped for the usual call, which is valid because it is the
+        canonical encoding of what msgspec decodes it to.  The work charged depends only on the bytes and the
+        declaration in force, because code that knows a later version may validate a call that earlier code skips.
         """
-        prices = ctx.store.rules.prices
-        ctx.store.surcharge(checking_work_of(call, prices))
-        if ctx.version >= self.arguments.scalars_since:
-            ctx.store.surcharge(prices.checked_text * strings_in(call))
-        # msgspec accepts the declared order of a dataclass, which earlier versions allow besides the canonical one.
-        must_check_order = self.arguments.reorders_fields and ctx.store.rules.orders_fields
-        if (
-            ctx.version >= self._plain_since
-            and not must_check_order
-            and len(call) <= DIGITS_MAX
-            and BACKSLASH not in call
-        ):
+        store = ctx.store
+        prices = store.rules.prices
+        codec = self.arguments
+        store.surcharge(checking_work_of(call, prices))
+        if ctx.version >= codec.scalars_since:
+            store.surcharge(prices.checked_text * strings_in(call))
+        if ctx.version >= self._plain_since and self._may_decode_first(call, store.rules):
+            sent = call[len(self.head) + 1 : -1]
             try:
-                decode = own_code(self._decode_call) if self.arguments.has_post_init else self._decode_call
-                decoded: tuple[str, Struct] = decode(call)
-                if dumps(decoded) == call or dumps(self._decode_as_sent(call)) == call:
-                    return decoded[1]
+                decode = own_code(self._decode_call) if codec.has_post_init else self._decode_call
+                arguments: Struct = decode(call)[1]
+                if codec.dumps_typed(arguments) == sent or codec.dumps_typed(self._decode_as_sent(call)[1]) == sent:
+                    return arguments
             except Exception:  # noqa: BLE001, S110 - e.g. from a record's `__post_init__`; validation must come first
                 pass
         return self._checked_arguments(ctx.version, call)
+
+    def _may_decode_first(self, call: bytes, rules: Rules) -> bool:
+        codec = self.arguments
+        # msgspec accepts the declared order of a dataclass, which earlier versions allow besides the canonical one.
+        if codec.reorders_fields and rules.orders_fields:
+            return False
+        if not rules.recognises_canonical:
+            return codec.write_scalars is None and len(call) <= DIGITS_MAX and BACKSLASH not in call
+        # A `__post_init__` must never see a scalar that has not been validated, such as the decimal 1e999999999.
+        return not (codec.has_post_init and codec.write_scalars) and not _msgspec_may_err(call)
 
     def _checked_arguments(self, version: int, call: bytes) -> Struct:
         try:

@@ -46,25 +46,30 @@ def page_of[K, V](
     rows: Iterator[tuple[bytes, bytes, bytes]],
     limit: int,
     decode: Callable[[ReadContext, bytes, bytes], tuple[K, V]],
+    *,
+    decodes: bool = True,
 ) -> Page[K, V]:
     """Build a page from up to `limit` + 1 rows, each a tuple of its cursor, key and data.
 
     The page is cut short if necessary, so that the query can return it no matter what other clients have written.
+    Only the size of the rows can make that necessary, unless the function `decodes` them into the service's types.
     """
     prices = ctx.store.rules.prices
+    surcharge = ctx.store.surcharge
     items: list[Item[K, V]] = []
     last = b""
     size = 0
     work = 0
     for cursor, key, data in rows:
-        ctx.store.charge(prices.page_row)
+        surcharge(prices.page_row)
         size += len(key) + len(data)
         if len(items) == limit or (items and size > PAGE_ROW_BYTES_MAX):
             return Page(items, last.hex())
-        decoding = work_of(data, prices)
-        work += decoding + prices.encoding_factor * decoding + prices.scalar * scalars_in(data)
+        if decodes:
+            decoding = work_of(data, prices)
+            work += decoding + prices.encoding_factor * decoding + prices.scalar * scalars_in(data)
         if items and work > PAGE_WORK_MAX:
-            ctx.store.surcharge(prices.unreturned_byte * len(data))
+            surcharge(prices.unreturned_byte * len(data))
             return Page(items, last.hex())
         items.append(Item(*decode(ctx, key, data)))
         last = cursor

@@ -8,22 +8,25 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache
 from typing import Annotated, Any, Final
 
+import msgspec.json
 from msgspec import Meta, Raw
 from msgspec.structs import asdict
 
 from bft.protocol.contract.canonical import dumps_in_order, malformed_call, work_of
 from bft.protocol.contract.grants import ALL_TABLES
-from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.contract.state_machine import ReadContext, unguarded
 from bft.protocol.contract.typed_hooks import TablesOfRoles
 from bft.protocol.contract.users import ACT_FOR_USERS, split_roles, split_user
 from bft.protocol.rules.limits import SELECTED_PARTS_MAX
 from bft.protocol.rules.refusals import TypedRefusal, quoted_name
+from bft.protocol.values.completion import completer
 from bft.protocol.values.names import current_schema, has_renamed
+from bft.protocol.values.scalars import Writer
 from bft.protocol.values.table_calls import ROW_SCHEMA, page_size
 from bft.service.calls import Method
 from bft.service.migrations import report_on
 from bft.service.pages import after_cursor, page_of
-from bft.service.table_selection import Part, index_range, key_as_json, key_parts
+from bft.service.table_selection import Part, index_range, key_parts, key_writer
 from bft.service.tables import Index, Table, split_stamp
 
 _Parts = Annotated[tuple[Part, ...], Meta(max_length=SELECTED_PARTS_MAX)]
@@ -80,7 +83,10 @@ class _Reader:
             raise TypedRefusal.KEY_PARTS.error(table=table, types=", ".join(found.key_types), count=len(key))
         encoded = b"/".join(key_parts(ctx, found, key))
         data = found._stored_under(ctx.store, encoded)
-        return b"null" if data is None else dumps_in_order(_item(ctx, found, encoded, data) | _renames(ctx, found))
+        if data is None:
+            return b"null"
+        _, item = _Items(ctx, found).of(ctx, encoded, data)
+        return dumps_in_order(item | _renames(ctx, found))
 
     def page(
         self,
@@ -107,10 +113,11 @@ class _Reader:
         else:
             first, end = after_cursor(cursor, found._prefix, *_key_range(ctx, found, leading), reverse=reverse)
             ctx.store.charge(ctx.store.rules.prices.table_range)
-            stored = ctx.store.range(first, max(first, end), limit=limit + 1, reverse=reverse)
+            stored = unguarded(ctx.store).range(first, max(first, end), limit=limit + 1, reverse=reverse)
             skipped = len(found._prefix)
             rows = ((place[skipped:], place[skipped:], data) for place, data in stored)
-        page = page_of(ctx, rows, limit, lambda _, key, data: (key, _item(ctx, found, key, data)))
+        items = _Items(ctx, found)
+        page = page_of(ctx, rows, limit, items.of, decodes=items.need_service)
         return dumps_in_order(
             {"items": [each.row for each in page.items], "cursor": page.cursor, **_renames(ctx, found)}
         )
@@ -184,18 +191,49 @@ def _key_range(ctx: ReadContext, table: _AnyTable, leading: tuple[Part, ...]) ->
     return shared + b"/", shared + b"0"  # the character after the slash
 
 
-def _item(ctx: ReadContext, table: _AnyTable, key: bytes, data: bytes) -> dict[str, object]:
-    """Return a row as the service would read it.  If that fails, return it as stored, so that it blocks no page."""
-    table._charge_key(ctx)
-    typed = table._key_in(key)
-    shown = key_as_json(ctx, table, typed)
-    try:
-        return {"key": shown, "row": Raw(table.rows.encode(ctx, table._current(ctx, typed, data)))}
-    except MemoryError:  # depends on the host
-        raise
-    except Exception:  # noqa: BLE001 - a migration may raise anything
-        ctx.store.charge(ctx.store.rules.prices.refusal)  # raises again if the error was `too_much_work`
-        return {"key": shown, "row": Raw(split_stamp(data).json), "unconverted": True}
+class _Items:
+    """Converts the stored rows of a table, for one answer, to what the service would read."""
+
+    def __init__(self, ctx: ReadContext, table: _AnyTable) -> None:
+        self._table: Final = table
+        self._key_as_json: Final = key_writer(ctx, table)
+        self.need_service: Final = not ctx.store.rules.lists_stored_rows or _needs_service(ctx, table)
+        self._complete: Final = None if self.need_service else _completer(table, ctx.version)
+
+    def of(self, ctx: ReadContext, key: bytes, data: bytes) -> tuple[bytes, dict[str, object]]:
+        """Return a row with its key.  A row that cannot be converted is shown as stored, so that it blocks no page."""
+        table = self._table
+        table._charge_key(ctx)
+        typed = table._key_in(key)
+        shown = self._key_as_json(typed)
+        _, json = split_stamp(data)
+        try:
+            if self.need_service:
+                json = table.rows.encode(ctx, table._current(ctx, typed, data))
+            elif self._complete is not None:
+                ctx.store.surcharge(work_of(json, ctx.store.rules.prices))
+                json = dumps_in_order(self._complete(msgspec.json.decode(json)))
+        except MemoryError:  # depends on the host
+            raise
+        except Exception:  # noqa: BLE001 - a migration may raise anything
+            ctx.store.charge(ctx.store.rules.prices.refusal)  # raises again if the error was `too_much_work`
+            return key, {"key": shown, "row": Raw(json), "unconverted": True}
+        return key, {"key": shown, "row": Raw(json)}
+
+
+def _needs_service(ctx: ReadContext, table: _AnyTable) -> bool:
+    """Return whether reading a row may run the service's code."""
+    if table.rows.has_post_init or table.rows.computed_defaults:
+        return True
+    migration = report_on(table, ctx.store, ctx.version) if table._migrations else None
+    return migration is not None and (not migration.is_complete or migration.set_aside > 0)
+
+
+@cache
+def _completer(table: _AnyTable, version: int) -> Writer | None:
+    """Return the conversion of a row from any earlier version, or None if the row's type has never changed."""
+    has_changed = table.rows.schema(version) != table.rows.schema(1)
+    return completer(table.rows.declaration(version)) if has_changed else None
 
 
 def _declared(function: Callable[..., bytes]) -> Method:

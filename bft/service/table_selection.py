@@ -5,7 +5,7 @@ Any part may be written as a string, so that a caller such as the shell does not
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, Final
 
@@ -49,16 +49,24 @@ def key_parts(ctx: ReadContext, table: Table[Any, Any], given: Sequence[Part]) -
     return encoded
 
 
-def key_as_json(ctx: ReadContext, table: Table[Any, Any], key: Any) -> object:
-    """Return a key as decoded JSON.  A tuple of one part becomes that part, because a release may declare either."""
+def key_writer(ctx: ReadContext, table: Table[Any, Any]) -> Callable[[Any], object]:
+    """Return a function that converts a key to decoded JSON.
+
+    A tuple of one part becomes that part, because a release may declare either.
+    """
     prices = ctx.store.rules.prices
-    values = list(key) if table._is_tuple else [key]
-    for at, part in enumerate(table._parts):
-        if part.scalar is not None:
-            ctx.store.charge(prices.scalar)
-            values[at] = scalar_writer(part.scalar)(values[at])
-    ctx.store.charge(prices.encoding_factor * work_of(dumps(values), prices))
-    return values[0] if len(values) == 1 else values
+    surcharge = ctx.store.surcharge
+    writers = [(at, scalar_writer(part.scalar)) for at, part in enumerate(table._parts) if part.scalar is not None]
+
+    def write(key: Any) -> object:
+        values = list(key) if table._is_tuple else [key]
+        for at, text_of in writers:
+            surcharge(prices.scalar)
+            values[at] = text_of(values[at])
+        surcharge(prices.encoding_factor * work_of(dumps(values), prices))
+        return values[0] if len(values) == 1 else values
+
+    return write
 
 
 # --- indexes

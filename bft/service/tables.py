@@ -9,12 +9,21 @@ is stored.  A row can therefore always be replaced or deleted, even if a migrati
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from math import inf
-from typing import Any, Final, NamedTuple, get_args, get_origin, overload
+from functools import lru_cache
+from typing import Any, Final, get_args, get_origin, overload
 
-from bft.protocol.contract.call_stack import own_code, resume_counting, stop_counting, uncounted, uncounted_steps
+from msgspec import Struct
+
+from bft.protocol.contract.call_stack import (
+    lend_levels,
+    own_code,
+    resume_counting,
+    stop_counting,
+    uncounted,
+    uncounted_steps,
+)
 from bft.protocol.contract.confined_call import CALL, SCALARS, json_of
-from bft.protocol.contract.state_machine import Context, ReadContext
+from bft.protocol.contract.state_machine import Context, ReadContext, unguarded
 from bft.protocol.contract.stores import ReadStore
 from bft.protocol.rules.limits import STORE_KEY_BYTES_MAX
 from bft.protocol.rules.refusals import TypedRefusal
@@ -56,9 +65,14 @@ class Migration[K, V]:
         self.table._steps.add(self.since)
 
 
-class _Stored(NamedTuple):
+class _Layout(Struct, frozen=True):
+    """How one version of the service writes a table's rows."""
+
     generation: int
-    json: bytes
+    stamp: bytes  # precedes each row
+    indexes: list[Index[Any, Any, Any]]
+    has_steps: bool  # this version or an earlier one has added an index or a migration
+    has_had_indexes: bool
 
 
 class Table[K, V]:
@@ -90,6 +104,7 @@ class Table[K, V]:
         self._indexes: Final[list[Index[Any, K, V]]] = []  # sorted by name
         self._migrations: Final[list[Migration[K, V]]] = []  # sorted by version
         self._steps: Final[set[int]] = set()  # the versions in which the indexes or the migrations change
+        self._layout: Final = lru_cache(maxsize=64)(self._layout_in)  # must not be called before the class is complete
         self._parts_made = 0  # the number of indexes and migrations, including those never assigned to an attribute
 
     def declare(self, name: str, where: str) -> None:
@@ -109,7 +124,8 @@ class Table[K, V]:
         self._parts = tuple([key_part(each, where, is_last=at == len(parts)) for at, each in enumerate(parts, 1)])
         self.key_types = [part.type for part in self._parts]
         self._key_weight = sum([part.weight for part in self._parts])
-        self._single = None if self._is_tuple else self._parts[0].encode
+        self._encoders = [part.encode for part in self._parts]
+        self._decoders = [part.decode for part in self._parts]
         self.rows = Codec(declared[1], f"a row of {where}")
 
     @used_as("by_owner = books.index(lambda book: book.owner, unique=False)")
@@ -149,7 +165,7 @@ class Table[K, V]:
         """Return the row stored under `key`, or `default` if there is none."""
         limit = stop_counting()
         try:
-            data = ctx.store.get(self._key(ctx, key))
+            data = unguarded(ctx.store).get(self._key(ctx, key))
             self._charge_key(ctx)
             if data is None:
                 return default if type(default) in SCALARS else self._hand_out(ctx, key, default)
@@ -160,7 +176,7 @@ class Table[K, V]:
     @uncounted
     def require(self, ctx: ReadContext, key: K) -> V:
         """Return the row stored under `key`.  Raises ApplicationError `not_found` if there is none."""
-        data = ctx.store.get(self._key(ctx, key))
+        data = unguarded(ctx.store).get(self._key(ctx, key))
         self._charge_key(ctx)
         if data is None:
             raise TypedRefusal.ROW_MISSING.error(table=self._names.at(ctx.version))
@@ -169,7 +185,7 @@ class Table[K, V]:
     @uncounted
     def has(self, ctx: ReadContext, key: K) -> bool:
         """Return whether a row is stored under `key`."""
-        data = ctx.store.get(self._key(ctx, key))
+        data = unguarded(ctx.store).get(self._key(ctx, key))
         self._charge_key(ctx)
         return data is not None
 
@@ -189,10 +205,10 @@ class Table[K, V]:
             if CALL.rows or (type(row) not in SCALARS and CALL.lasting):  # a refused write is no forgotten one
                 CALL.rows.append((self, key, row, None))
                 CALL.changes.pop(id(row), None)  # so that most calls end with nothing to check
-            if self._steps and ctx.version >= min(self._steps):
-                self._put_with_indexes(ctx, key, row)
+            if self._steps and (layout := self._layout(ctx.version)).has_steps:
+                self._put_with_indexes(ctx, key, row, layout)
             else:
-                ctx.store.put(self._key(ctx, key), self.rows.encode(ctx, row))
+                unguarded(ctx.store).put(self._key(ctx, key), self.rows.encode(ctx, row))
             self._charge_key(ctx)
         finally:
             resume_counting(limit)
@@ -201,10 +217,10 @@ class Table[K, V]:
     def delete(self, ctx: Context, key: K) -> bool:
         """Delete the row stored under `key`, and return whether it existed."""
         place = self._key(ctx, key)
-        if self._steps and ctx.version >= min(self._steps):
-            old = self._values_in(ctx, ctx.store.get(place))
+        if self._steps and self._layout(ctx.version).has_steps:
+            old = self._values_in(ctx, unguarded(ctx.store).get(place))
             self._move_entries(ctx, place, old, {})
-        existed = ctx.store.delete(place)
+        existed: bool = unguarded(ctx.store).delete(place)
         self._charge_key(ctx)
         if CALL.rows:
             CALL.rows.append((self, key, None, None))
@@ -227,10 +243,12 @@ class Table[K, V]:
                 end = min(end, self._key(ctx, after))
             else:
                 start = max(start, self._key(ctx, after) + b"\0")
-        rows = ctx.store.range(start, max(start, end), limit=limit, reverse=reverse)
-        ctx.store.surcharge(ctx.store.rules.prices.table_range)
+        rows = unguarded(ctx.store).range(start, max(start, end), limit=limit, reverse=reverse)
+        prices = ctx.store.rules.prices
+        surcharge = ctx.store.surcharge
+        surcharge(prices.table_range)
         for place, data in rows:
-            self._charge_key(ctx)
+            surcharge(prices.table_key * self._key_weight)
             key = self._key_in(place[len(self._prefix) :])
             yield key, self._current(ctx, key, data) if self._steps else self._read(ctx, key, data)
 
@@ -246,7 +264,7 @@ class Table[K, V]:
         start, end = after_cursor(cursor, self._prefix, *self._range(ctx, leading), reverse=reverse)
         limit = page_size(limit)
         ctx.store.surcharge(ctx.store.rules.prices.table_range)
-        found = ctx.store.range(start, max(start, end), limit=limit + 1, reverse=reverse)
+        found = unguarded(ctx.store).range(start, max(start, end), limit=limit + 1, reverse=reverse)
         skipped = len(self._prefix)
         return page_of(ctx, ((place[skipped:], place[skipped:], data) for place, data in found), limit, self._decoded)
 
@@ -259,7 +277,18 @@ class Table[K, V]:
 
     def _generation(self, version: int) -> int:
         """Return the generation of the rows that are written under this version of the service."""
-        return max([step for step in self._steps if step <= version], default=1)
+        return self._layout(version).generation
+
+    def _layout_in(self, version: int) -> _Layout:
+        steps = [step for step in self._steps if step <= version]
+        generation = max(steps, default=1)
+        return _Layout(
+            generation=generation,
+            stamp=b"" if generation == 1 else b"%d:" % generation,
+            indexes=[index for index in self._indexes if index._exists_in(version)],
+            has_steps=bool(steps),
+            has_had_indexes=any(index.since <= version for index in self._indexes),
+        )
 
     def _stored(self, store: ReadStore, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         for place, data in store.range(self._prefix + start, self._prefix[:-1] + b"0"):
@@ -274,10 +303,16 @@ class Table[K, V]:
     def _is_behind(self, store: ReadStore, key: bytes, version: int) -> bool:
         """Return whether a row is stored under this key that has not been converted for this version."""
         data = store.peek(self._prefix + key)
-        return data is not None and split_stamp(data).generation < self._generation(version)
+        return data is not None and split_stamp(data)[0] < self._generation(version)
 
     def _decoded(self, ctx: ReadContext, key: bytes, data: bytes) -> tuple[K, V]:
         self._charge_key(ctx)
+        typed = self._key_in(key)
+        return typed, self._current(ctx, typed, data)
+
+    def _decoded_by_index(self, ctx: ReadContext, key: bytes, data: bytes) -> tuple[K, V]:
+        prices = ctx.store.rules.prices
+        ctx.store.surcharge(prices.table_key * self._key_weight - prices.indexed_key_discount)
         typed = self._key_in(key)
         return typed, self._current(ctx, typed, data)
 
@@ -286,23 +321,26 @@ class Table[K, V]:
 
         The indexes up to the version `complete` are in use already, and admit no duplicates.
         """
-        if split_stamp(data).generation == self._generation(ctx.version):
+        layout = self._layout(ctx.version)
+        if split_stamp(data)[0] == layout.generation:
             return False
-        ctx.store.charge(ctx.store.rules.prices.migrated_row)
+        ctx.store.surcharge(ctx.store.rules.prices.migrated_row)
         old = self._values_in(ctx, data)
         _, row = self._decoded(ctx, key, data)
-        new = self._values_of(ctx, row, ctx.version)
+        new = self._values_of(ctx, row, layout.indexes)
         for index in new:  # another row may have taken the value while this one was set aside
             if index.unique and index not in old and index.since <= complete and index._holds(ctx, new[index]):
                 raise TypedRefusal.DUPLICATE.error(index=index.name)
         is_duplicate = any(index.unique and index not in old and index._holds(ctx, new[index]) for index in new)
         self._move_entries(ctx, self._prefix + key, old, new)
-        ctx.store.put(self._prefix + key, self._stamped(ctx, self.rows.encode(ctx, row)))
+        unguarded(ctx.store).put(self._prefix + key, layout.stamp + self.rows.encode(ctx, row))
         return is_duplicate
 
     def _current(self, ctx: ReadContext, key: K, data: bytes) -> V:
         """Decode a row and apply the migrations that it has missed, up to the version in force."""
         generation, json = split_stamp(data)
+        if not self._migrations:
+            return self._read(ctx, key, json)
         missed = [each for each in self._migrations if generation < each.since <= ctx.version]
         if not missed:
             return self._read(ctx, key, json)
@@ -321,30 +359,32 @@ class Table[K, V]:
         return row
 
     def _converted(self, ctx: ReadContext, key: K, row: V, generation: int, missed: list[Migration[K, V]]) -> V:
-        before = self._values_of(ctx, row, generation)
+        before = self._values_of(ctx, row, self._layout(generation).indexes)
         for migration in missed:
-            ctx.store.charge(ctx.store.rules.prices.migrated_row)
+            ctx.store.surcharge(ctx.store.rules.prices.migrated_row)
             converted = own_code(migration.convert)(key, row, ctx.version)
             row = self.rows.read(ctx, self.rows.encode(ctx, converted))
         # A row that a new index cannot take is set aside, and has to remain readable.
-        after = self._values_of(ctx, row, ctx.version, since_max=generation)
-        for index in self._indexes:
-            if index._exists_in(generation) and index._exists_in(ctx.version) and before.get(index) != after.get(index):
+        kept = [index for index in self._layout(ctx.version).indexes if index.since <= generation]
+        after = self._values_of(ctx, row, kept)
+        for index in kept:
+            if before.get(index) != after.get(index):
                 raise TypeError(
                     f"a migration must not change a value in the index {index.name}: if the index is new, declare it "
                     "with the migration's `since`; otherwise retire it and add another"
                 )
         return row
 
-    def _put_with_indexes(self, ctx: Context, key: K, row: V) -> None:
+    def _put_with_indexes(self, ctx: Context, key: K, row: V, layout: _Layout) -> None:
+        store = unguarded(ctx.store)
         place = self._key(ctx, key)
         json = self.rows.encode(ctx, row)
-        if not any(index.since <= ctx.version for index in self._indexes):
-            ctx.store.put(place, self._stamped(ctx, json))
+        if not layout.has_had_indexes:
+            store.put(place, layout.stamp + json)
             return
-        data = ctx.store.get(place)
+        data = store.get(place)
         old = self._values_in(ctx, data)
-        new = self._values_of(ctx, self.rows.read(ctx, json), ctx.version)  # as later readers will see the row
+        new = self._values_of(ctx, self.rows.read(ctx, json), layout.indexes)  # as later readers will see the row
         for index, value in new.items():
             if index.unique and value != old.get(index) and not self._had_value(ctx, index, value, key, data):
                 index._require_complete(ctx)
@@ -352,46 +392,52 @@ class Table[K, V]:
                     raise TypedRefusal.DUPLICATE.error(index=index.name)
         with ctx.atomic():  # the store may refuse a long entry, and the operation may catch that
             self._move_entries(ctx, place, old, new)
-            ctx.store.put(place, self._stamped(ctx, json))
+            store.put(place, layout.stamp + json)
 
     def _had_value(self, ctx: Context, index: Index[Any, K, V], value: bytes, key: K, data: bytes | None) -> bool:
         """Return whether the stored row predates the index and already has this value."""
-        if data is None or index._exists_in(split_stamp(data).generation):
+        if data is None or index._exists_in(split_stamp(data)[0]):
             return False
         if progress_of(ctx.store, self._names.first).complete >= index.since:
             return False  # the row was set aside, so another row may have taken its value since
-        return index._encoded_value(ctx, self._current(ctx, key, data)) == value
+        return self._values_of(ctx, self._current(ctx, key, data), [index]).get(index) == value
 
     def _values_in(self, ctx: ReadContext, data: bytes | None) -> _Values:
         """Return the values under which a stored row is currently indexed."""
         if data is None:
             return {}
         generation, json = split_stamp(data)
-        if not any(index._exists_in(generation) for index in self._indexes):
-            return {}
-        return self._values_of(ctx, self.rows.read(ctx, json), generation)
+        indexes = self._layout(generation).indexes
+        return self._values_of(ctx, self.rows.read(ctx, json), indexes) if indexes else {}
 
-    def _values_of(self, ctx: ReadContext, row: V, version: int, since_max: float = inf) -> _Values:
-        """Return the row's values in the indexes of a version, leaving out those that were added after `since_max`."""
-        values = {
-            index: index._encoded_value(ctx, row)
-            for index in self._indexes
-            if index._exists_in(version) and index.since <= since_max
-        }
-        return {index: value for index, value in values.items() if value is not None}
+    def _values_of(self, ctx: ReadContext, row: V, indexes: list[Index[Any, K, V]]) -> _Values:
+        """Return the row's encoded values in those of the indexes that contain it."""
+        values: _Values = {}
+        if not indexes:
+            return values
+        limit = lend_levels()
+        try:
+            for index in indexes:
+                value = index._value_of(row)
+                if value is None:
+                    ctx.store.surcharge(ctx.store.rules.prices.index_part)
+                    continue
+                values[index] = index._encoded(ctx, value)
+                if ctx._observer:
+                    ctx._observer.on_index_entry(index, value)
+        finally:
+            resume_counting(limit)
+        return values
 
     def _move_entries(self, ctx: Context, place: bytes, old: _Values, new: _Values) -> None:
+        store = unguarded(ctx.store)
         key = place[len(self._prefix) :]
         for index, value in old.items():
             if new.get(index) != value:
-                ctx.store.delete(index._prefix + value + key)
+                store.delete(index._prefix + value + key)
         for index, value in new.items():
             if old.get(index) != value:
-                ctx.store.put(index._prefix + value + key, key)
-
-    def _stamped(self, ctx: ReadContext, json: bytes) -> bytes:
-        generation = self._generation(ctx.version)
-        return json if generation == 1 else b"%d:%s" % (generation, json)
+                store.put(index._prefix + value + key, key)
 
     # --- keys
 
@@ -400,10 +446,10 @@ class Table[K, V]:
         store.surcharge(store.rules.prices.table_key * self._key_weight)
 
     def _key(self, ctx: ReadContext, key: Any) -> bytes:
-        if self._single is not None:
-            encoded = self._single(key)
+        if not self._is_tuple:
+            encoded = self._encoders[0](key)
         elif isinstance(key, tuple) and len(key) == len(self._parts):
-            encoded = b"/".join([part.encode(each) for part, each in zip(self._parts, key, strict=True)])
+            encoded = b"/".join([encode(part) for encode, part in zip(self._encoders, key, strict=True)])
         else:
             raise TypeError(f"a key of this table is a tuple of {len(self._parts)} parts")
         if len(encoded) > STORE_KEY_BYTES_MAX:
@@ -411,10 +457,10 @@ class Table[K, V]:
         return self._prefix + encoded
 
     def _key_in(self, key: bytes) -> Any:
-        parts = []
-        for part, text in zip(self._parts, key.split(b"/", len(self._parts) - 1), strict=True):
-            parts.append(part.decode(text))
-        return tuple(parts) if self._is_tuple else parts[0]
+        if not self._is_tuple:
+            return self._decoders[0](key)
+        texts = key.split(b"/", len(self._parts) - 1)
+        return tuple([decode(text) for decode, text in zip(self._decoders, texts, strict=True)])
 
     def _range(self, ctx: ReadContext, leading: tuple[Any, ...]) -> tuple[bytes, bytes]:
         if len(leading) >= len(self._parts):
@@ -425,10 +471,10 @@ class Table[K, V]:
         return start, start[:-1] + b"0"  # the character after the slash
 
 
-def split_stamp(data: bytes) -> _Stored:
+def split_stamp(data: bytes) -> tuple[int, bytes]:
     """Split a stored row into its generation and its JSON."""
     stamp = _STAMP.match(data)
-    return _Stored(1, data) if stamp is None else _Stored(int(stamp[1]), data[stamp.end() :])
+    return (1, data) if stamp is None else (int(stamp[1]), data[stamp.end() :])
 
 
 class Index[T, K, V]:
@@ -474,7 +520,7 @@ class Index[T, K, V]:
         found = list(self._rows(ctx, start, start[:-1] + b"\x01", limit=2, reverse=False))
         if len(found) > 1:
             raise TypedRefusal.AMBIGUOUS.error(index=self.name)
-        return self.table._decoded(ctx, *found[0][1:]) if found else None
+        return self.table._decoded_by_index(ctx, *found[0][1:]) if found else None
 
     @uncounted_steps
     def items(
@@ -493,7 +539,7 @@ class Index[T, K, V]:
         less than `stop`.
         """
         for _, key, data in self._rows(ctx, *self._range(ctx, leading, start, stop), limit=limit, reverse=reverse):
-            yield self.table._decoded(ctx, key, data)
+            yield self.table._decoded_by_index(ctx, key, data)
 
     @uncounted
     def page(
@@ -509,7 +555,8 @@ class Index[T, K, V]:
         """Return one page of the rows that `items` would yield.  See `Table.page` for cursors and limits."""
         first, end = after_cursor(cursor, self._prefix, *self._range(ctx, leading, start, stop), reverse=reverse)
         limit = page_size(limit)
-        return page_of(ctx, self._rows(ctx, first, end, limit=limit + 1, reverse=reverse), limit, self.table._decoded)
+        rows = self._rows(ctx, first, end, limit=limit + 1, reverse=reverse)
+        return page_of(ctx, rows, limit, self.table._decoded_by_index)
 
     @uncounted
     def count(self, ctx: ReadContext, *leading: Any, start: Any = None, stop: Any = None) -> int:
@@ -523,21 +570,10 @@ class Index[T, K, V]:
     def _exists_in(self, version: int) -> bool:
         return self.since <= version and (self.retired is None or version < self.retired)
 
-    def _encoded_value(self, ctx: ReadContext, row: V) -> bytes | None:
-        value = own_code(self._value_of)(row)
-        if value is None:
-            ctx.store.charge(ctx.store.rules.prices.index_part)
-            return None
-        encoded = self._encoded(ctx, value)
-        if ctx._observer:
-            ctx._observer.on_index_entry(self, value)
-        return encoded
-
     def _holds(self, ctx: ReadContext, value: bytes) -> bool:
         """Return whether any row has this encoded value."""
-        return (
-            next(ctx.store.range(self._prefix + value, self._prefix + value[:-1] + b"\x01", limit=1), None) is not None
-        )
+        start = self._prefix + value
+        return next(unguarded(ctx.store).range(start, start[:-1] + b"\x01", limit=1), None) is not None
 
     def _require_complete(self, ctx: ReadContext) -> None:
         if not self._exists_in(ctx.version):
@@ -554,10 +590,11 @@ class Index[T, K, V]:
         return self._parts(ctx, value if isinstance(value, tuple) else (value,)) + b"\0"
 
     def _parts(self, ctx: ReadContext, parts: tuple[object, ...]) -> bytes:
-        ctx.store.charge(ctx.store.rules.prices.index_part * len(parts))
-        encoded = b"".join(map(sortable, parts))
+        store = unguarded(ctx.store)
+        store.charge(store.rules.prices.index_part * len(parts))
+        encoded = sortable(parts[0]) if len(parts) == 1 else b"".join(map(sortable, parts))
         if len(encoded) > STORE_KEY_BYTES_MAX:
-            ctx.store.surcharge(ctx.store.rules.prices.overlong_key_byte * len(encoded))
+            store.surcharge(store.rules.prices.overlong_key_byte * len(encoded))
         return encoded
 
     def _range(self, ctx: ReadContext, leading: tuple[object, ...], start: object, stop: object) -> tuple[bytes, bytes]:
@@ -572,7 +609,7 @@ class Index[T, K, V]:
 
     def _require_type_of_part(self, ctx: ReadContext, shared: bytes, bounds: list[object]) -> None:
         """Check that the bounds have the same type as the entries; otherwise they would select all entries or none."""
-        entry = next(ctx.store.range(shared + sortable(None) + b"\xff", shared + b"\xff", limit=1), None)
+        entry = next(unguarded(ctx.store).range(shared + sortable(None) + b"\xff", shared + b"\xff", limit=1), None)
         for bound in bounds:
             if entry is not None and sortable(bound)[0] != entry[0][len(shared)]:
                 raise TypeError(
@@ -586,8 +623,9 @@ class Index[T, K, V]:
         """Yield the cursor, the key and the data of each row."""
         self._require_complete(ctx)
         ctx.store.surcharge(ctx.store.rules.prices.table_range)
-        for entry, key in ctx.store.range(start, max(start, end), limit=limit, reverse=reverse):
-            data = self.table._stored_under(ctx.store, key)
+        store = unguarded(ctx.store)
+        for entry, key in store.range(start, max(start, end), limit=limit, reverse=reverse):
+            data = store.get(self.table._prefix + key)
             if data is None:
                 raise TypeError(
                     f"the index {self.name} refers to a missing row because its function has changed: retire the index "

@@ -11,6 +11,7 @@ from bft.protocol.values.keys import escaped, unescaped
 from bft.protocol.values.marks import require_version
 from bft.protocol.values.newer_values import Unknown
 from bft.service.usage import used_as
+from bft_crypto.names import tenant_of
 
 if TYPE_CHECKING:
     import bft  # the proxies of a client return the receipts of the SDK
@@ -68,7 +69,7 @@ class Topic[T]:
         """
         if self.retired is not None and ctx.version >= self.retired:
             raise TypeError(f"cannot emit to the topic {self.name}: it was retired in version {self.retired}")
-        ctx.emit(self.prefix(key), self.values.encode(ctx, value), tenant=ctx.tenant)
+        ctx.emit(self._prefix_of(key), self.values.encode(ctx, value), tenant=tenant_of(ctx.client_name))
 
     @uncounted
     def prefix(self, key: str | None = None) -> bytes:
@@ -76,6 +77,9 @@ class Topic[T]:
 
         For example, the prefix for the key ``north`` of the topic ``entries`` is ``entries/north/``.
         """
+        return self._prefix_of(key)
+
+    def _prefix_of(self, key: str | None) -> bytes:
         return self._prefix if key is None else self._prefix + escaped(key) + b"/"
 
     @uncounted

@@ -3,11 +3,18 @@
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import islice
+from itertools import chain, islice, repeat, starmap
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, Self
 
-from bft.protocol.rules.limits import STORE_KEY_BYTES_MAX, STORE_KEY_OVERHEAD_BYTES, STORE_VALUE_BYTES_MAX
+from msgspec import Struct
+
+from bft.protocol.rules.limits import (
+    LONG_KEY_BYTES,
+    STORE_KEY_BYTES_MAX,
+    STORE_KEY_OVERHEAD_BYTES,
+    STORE_VALUE_BYTES_MAX,
+)
 from bft.protocol.rules.refusals import RefusalKind
 from bft.protocol.rules.versions import NEWEST, RULES
 from bft.state.nodes import TreeNode
@@ -27,7 +34,7 @@ _Run = tuple[TreeNode, range]
 _NONE: Final = (None, None)
 
 
-class Savepoint(NamedTuple):
+class Savepoint(Struct, frozen=True):
     """A point within an operation that `KeySpace.return_to` can roll back to."""
 
     writes: int
@@ -45,6 +52,8 @@ class KeySpace:
 
     `work` is the cost of the current operation or query so far.  It depends only on the tree and the batch's calls, so
     all replicas compute the same value.  Any call that takes `work` past `work_max` raises ApplicationError.
+    Unless the prices say `charges_paths`, an operation's work is also independent of the tree's shape, and what its
+    paths would have cost is added to `uncharged_work` instead.
 
     `size` is the size of the content in bytes, excluding keys that start with a prefix in `uncounted`.
 
@@ -67,6 +76,7 @@ class KeySpace:
         self.rules = RULES[NEWEST]  # until the owner sets the version in force
         self.work = 0
         self.work_max = work_max
+        self.uncharged_work = 0  # the owner resets it
         self._was_too_much = False  # whether any operation has exceeded `work_max`
         self._paid: PaidNodes | None = None  # for the current operation or query; None in an even tree
         self._paid_by_batch: PaidNodes | None = None
@@ -84,7 +94,9 @@ class KeySpace:
 
     def begin_batch(self, *, is_even: bool) -> None:
         """Start a batch.  Its operations share the cost of their paths, which are free if the tree `is_even`."""
-        self._paid_by_batch = None if is_even else PaidNodes(self.rules.prices)
+        prices = self.rules.prices
+        is_unused = isinstance(self._tree, Overlay) and not prices.charges_paths  # a dry run throttles nobody
+        self._paid_by_batch = None if is_even or is_unused else PaidNodes(prices)
 
     def begin_query(self, *, is_even: bool) -> None:
         """Start counting the work of a query.  Replicas answer different queries, so path costs are not shared."""
@@ -113,9 +125,26 @@ class KeySpace:
         return prices.kept_write * len(self._changed) + prices.kept_delete * self._deletions
 
     def _charge_paths(self, keys: Iterable[bytes]) -> None:
-        if self._paid is not None:
-            for key in keys:
-                self.charge(self._tree.path_work(key, self._paid, is_write=False))
+        for key in keys:
+            if self._paid is not None or len(key) > LONG_KEY_BYTES:
+                self._charge_path(key, is_write=False)
+
+    def _charge_path(self, key: bytes, *, is_write: bool) -> None:
+        """Charge for a long key, or for any key in an uneven tree.  See `bft.state.path_work`."""
+        prices = self.rules.prices
+        if self._is_open and len(key) > LONG_KEY_BYTES:
+            byte_work = prices.written_long_key_byte if is_write else prices.read_long_key_byte
+            self.surcharge(byte_work * (len(key) - LONG_KEY_BYTES))
+        self._charge_nodes(key, is_write=is_write)
+
+    def _charge_nodes(self, key: bytes, *, is_write: bool) -> None:
+        if self._paid is None:
+            return
+        work = self._tree.path_work(key, self._paid, is_write=is_write)
+        if self._is_open and not self.rules.prices.charges_paths:
+            self.uncharged_work += work
+        else:
+            self.charge(work)
 
     # --- reads ----------------------------------------------------------------------------------------------------
 
@@ -160,8 +189,8 @@ class KeySpace:
     def _read(self, key: bytes) -> bytes | None:
         record = self._changed.get(key) or self._read_records.get(key)
         if record is None:
-            if self._paid is not None:
-                self.charge(self._tree.path_work(key, self._paid, is_write=False))
+            if self._paid is not None or len(key) > LONG_KEY_BYTES:
+                self._charge_path(key, is_write=False)
             record = self._tree.find(key)
             if self._is_open and len(record[0] or b"") <= _REMEMBERED_BYTES_MAX:
                 self._read_records[key] = record
@@ -180,9 +209,7 @@ class KeySpace:
         runs = tree.runs(low, high, reverse=reverse)
         if self._paid is not None:
             runs = map(self._charged_run, runs)
-        places: Iterator[tuple[bytes, TreeNode | None, int]] = (
-            (leaf.keys[at], leaf, at) for leaf, run in runs for at in run
-        )
+        places: Iterator[tuple[bytes, TreeNode | None, int]] = chain.from_iterable(starmap(_places_in, runs))
         key_work = prices.range_key
         if written := self._changed_keys(low, high):
             key_work += prices.merged_key
@@ -202,7 +229,8 @@ class KeySpace:
                 yield key[strip:], value
 
     def _charged_run(self, run: _Run) -> _Run:
-        self._charge_paths(run[0].keys[:1])
+        if run[0].keys:
+            self._charge_nodes(run[0].keys[0], is_write=False)
         return run
 
     def _changed_keys(self, low: bytes, high: bytes) -> list[bytes]:
@@ -230,8 +258,8 @@ class KeySpace:
         key = self._prefix + key
         prices = self.rules.prices
         self.charge(prices.write + (len(key) + size) // prices.bytes_per_unit)
-        if self._paid is not None:
-            self.charge(self._tree.path_work(key, self._paid, is_write=True))
+        if self._paid is not None or len(key) > LONG_KEY_BYTES:
+            self._charge_path(key, is_write=True)
         size = len(key) + (size if counts_as is None else counts_as)
         quotas = 0
         if not key.startswith(self._uncounted):
@@ -257,8 +285,9 @@ class KeySpace:
             raise RuntimeError("the store is written during `apply` only")
         key = self._prefix + key
         self.charge(self.rules.prices.write)
+        if self._paid is not None or len(key) > LONG_KEY_BYTES:
+            self._charge_path(key, is_write=True)
         if self._paid is not None:
-            self.charge(self._tree.path_work(key, self._paid, is_write=True))
             self.surcharge(self.rules.prices.deleted_key_byte * len(key))
         old = self._size_of(key)
         if old is None:
@@ -419,12 +448,15 @@ class KeySpace:
 
         Writing the value that is already in the tree does not count as a change.
         """
-        key = self._prefix + key
-        if self._tree.get(key) != value:
-            self._changed[key] = _NONE if value is None else (value, len(key) + len(value))
-        elif key in self._changed:
-            del self._changed[key]
+        if self._tree.get(self._prefix + key) != value:
+            self.change(key, value)
+        elif self._changed.pop(self._prefix + key, None):
             self._ordered = []
+
+    def change(self, key: bytes, value: bytes | None) -> None:
+        """Like `set`, for a value that is known to differ from the one in the tree."""
+        key = self._prefix + key
+        self._changed[key] = _NONE if value is None else (value, len(key) + len(value))
 
     def count_in(self, tree: Tree) -> int:
         """Return how many keys of `tree` belong to this key space."""
@@ -437,6 +469,10 @@ class KeySpace:
         self._quotas = None
         self.forget_deferred()
         self._close()
+
+
+def _places_in(leaf: TreeNode, run: range) -> Iterator[tuple[bytes, TreeNode, int]]:
+    return zip(map(leaf.keys.__getitem__, run), repeat(leaf), run)
 
 
 def _outermost(prefix: bytes, beginnings: tuple[bytes, ...]) -> tuple[bytes, ...]:

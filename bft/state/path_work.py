@@ -8,6 +8,8 @@ A batch pays for each node once, because a replica loads and hashes it once.  A 
 tenant's long keys therefore pays for only a few paths per batch, while one that accesses many long keys pays for each.
 
 The price depends only on the keys in the nodes and the calls in the batch, never on what a replica has in memory.
+Even so, a run on a scratch state cannot know it.  Unless the prices say `charges_paths`, it therefore throttles an
+operation's tenant without being part of the work, which counts the length of the operation's own keys instead.
 """
 
 from typing import Final

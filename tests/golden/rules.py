@@ -29,7 +29,9 @@ _RETIRED_NAMES = {
 
 def lines() -> Iterator[str]:
     for version, rules in RULES.items():
-        yield from _lines(f"version {version}:", asdict(rules) | {"prices": asdict(rules.prices)})
+        usual = asdict(rules.prices)
+        differing = {name: price for name, price in asdict(rules.own_service_prices).items() if price != usual[name]}
+        yield from _lines(f"version {version}:", asdict(rules) | {"prices": usual, "own_service_prices": differing})
     for module in (prices, limits, refusals, messages):
         constants = {name: value for name, value in vars(module).items() if name[0].isupper()}
         for name, value in constants.items():

@@ -54,7 +54,8 @@ def test_api_coverage_distinguishes_methods_with_the_same_name_in_different_clas
 
 def test_a_recorded_history_reads_every_price_and_every_rule(usage: Usage) -> None:
     unread = {*Prices.__struct_fields__, *Rules.__struct_fields__} - usage.fields
-    assert unread == {"alters_declarations", "confines_releases", "pads_ahead"}, ADVICE  # execution reads none of them
+    not_read_by_execution = {"alters_declarations", "confines_releases", "own_service_prices", "pads_ahead"}
+    assert unread == not_read_by_execution, ADVICE
 
 
 def test_a_recorded_history_executes_every_operation_of_the_store(usage: Usage) -> None:

@@ -62,6 +62,7 @@ NOT_RULES = {
     "protocol/contract/canonical.py": "BACKSLASH _QUOTE",
     "protocol/values/encoder.py": "_NUMBER_END",  # follows from a limit
     "protocol/values/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
+    "protocol/values/scalars.py": "_PLAIN_PLACES_MAX",  # a fact about `Decimal`
     "service/migrations.py": "_SHOWN_KEY_BYTES",
     "protocol/contract/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
     "protocol/values/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does

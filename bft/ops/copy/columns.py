@@ -11,9 +11,10 @@ import msgspec.json
 
 from bft.ops.sql.database import AnyType, ColumnType, DecimalType, with_digest
 from bft.protocol.values import scalars
+from bft.protocol.values.completion import checking, completer
 from bft.protocol.values.keys import key_part
 from bft.protocol.values.names import CURRENT, has_renamed, with_names
-from bft.protocol.values.schema import Schema, alternatives, with_defaults
+from bft.protocol.values.schema import Schema, alternatives
 
 _NAME_BYTES_MAX: Final = 63  # in PostgreSQL
 _KEY_TYPES: Final = {"integer": int, "string": str, **scalars.TYPE_OF_FORMAT}
@@ -48,8 +49,7 @@ def value_column(schema: Schema, *, has_scalar_types: bool) -> Column:
     """Return the column for a declared type.  Its function converts decoded JSON other than null."""
     members = [each for each in alternatives(schema) if each["type"] != "null"]
     if len(members) == 1 and scalars.is_scalar(members[0]):
-        column = _column_of(members[0])
-        return Column(column.type, lambda text: column.convert(scalars.canonical_text(_checked(str, text), members[0])))
+        return Column(_column_of(members[0]).type, _in_a_column(members[0]))
     if len(members) == 1 and members[0]["type"] not in ("array", "object"):
         return _column_of(members[0])
     if {_kind_of(each) for each in members} == {"integer", "decimal"}:
@@ -95,26 +95,32 @@ def _checked(expected: type, value: Any) -> Any:
     return value
 
 
-def _to_json(schema: Schema, of_scalar: Callable[[str, Schema], Any]) -> Callable[[Any], str]:
+def _to_json(schema: Schema, of_scalar: Callable[[Schema], scalars.Writer]) -> Callable[[Any], str]:
     is_renamed = has_renamed(schema)
+    complete = completer(schema, checking(of_scalar))
 
     def convert(value: Any) -> str:
-        complete = with_defaults(value, schema, of_scalar)
-        return msgspec.json.encode(with_names(complete, schema, CURRENT) if is_renamed else complete).decode()
+        whole = value if complete is None else complete(value)
+        return msgspec.json.encode(with_names(whole, schema, CURRENT) if is_renamed else whole).decode()
 
     return convert
 
 
-def _nested(text: str, schema: Schema) -> Any:
-    """Return a scalar within JSON.  A decimal becomes a number with the same digits."""
-    return msgspec.Raw(scalars.canonical_text(text, schema)) if schema["format"] == "decimal" else text
+def _in_a_column(schema: Schema) -> scalars.Writer:
+    correct = scalars.text_corrector(schema)
+    convert = _column_of(schema).convert
+    return correct if convert is str else lambda text: convert(correct(text))
 
 
-def _nested_as_in_a_column(text: str, schema: Schema) -> Any:
+def _nested(schema: Schema) -> scalars.Writer:
+    """Return the conversion of a scalar within JSON.  A decimal becomes a number with the same digits."""
+    correct = scalars.text_corrector(schema)
+    return (lambda text: msgspec.Raw(correct(text))) if schema["format"] == "decimal" else str
+
+
+def _nested_as_in_a_column(schema: Schema) -> scalars.Writer:
     """Like `_nested`, for a database that cannot cast the text of a time or a duration to a type that sorts."""
-    if schema["format"] in ("date-time", "duration"):
-        return _column_of(schema).convert(scalars.canonical_text(text, schema))
-    return _nested(text, schema)
+    return _in_a_column(schema) if schema["format"] in ("date-time", "duration") else _nested(schema)
 
 
 def _microseconds(duration: str) -> int:

@@ -19,8 +19,8 @@ from typing import Any, Final
 from bft.protocol.contract.stores import ReadWriteStore
 from bft.protocol.rules.limits import CALL_DEPTH_MAX
 
-_FRAMEWORK_DEPTH: Final = 200  # more than the framework ever needs
-_STORE_DEPTH: Final = 200  # likewise for the store
+_FRAMEWORK_DEPTH: Final = 200  # several times what the framework needs, including the store below it
+_STORE_DEPTH: Final = 200  # likewise for the store alone
 
 
 class CallStack:
@@ -94,6 +94,14 @@ def _with_own_levels[T](function: Callable[..., T], *arguments: Any) -> T:
         setrecursionlimit(limit)
 
 
+def lend_levels() -> int:
+    """Do what `own_code` does, for each function that the caller calls.  Pass the result to `resume_counting`."""
+    limit = getrecursionlimit()
+    if CURRENT.get() is not None:
+        setrecursionlimit(_depth() - 1 + CALL_DEPTH_MAX)
+    return limit
+
+
 # --- from the service into the framework
 
 
@@ -139,13 +147,15 @@ def uncounted_steps[**P, T](generator: Callable[P, Iterator[T]]) -> Callable[P, 
     return start
 
 
-@uncounted
-def _step[T](items: Iterator[T]) -> T | None:
-    return next(items, None)
-
-
 def _steps[T](items: Iterator[T]) -> Iterator[T]:
-    while (item := _step(items)) is not None:
+    while True:
+        limit = stop_counting()
+        try:
+            item = next(items, None)
+        finally:
+            resume_counting(limit)
+        if item is None:
+            return
         yield item
 
 
@@ -172,6 +182,7 @@ class UncountedStore:
 
     def __init__(self, store: ReadWriteStore) -> None:
         self._store: Final = store
+        self._unguarded: Final = store
         self._range: Final = never_counted(store.range)
         self.rules = store.rules  # the workspace keeps this up to date; a property would be slow
         self.deferred: Final = store.deferred

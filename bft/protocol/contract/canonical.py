@@ -12,7 +12,7 @@ import msgspec.json
 
 from bft.errors import ApplicationError
 from bft.protocol.contract.users import USER, Roles, split_roles
-from bft.protocol.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
+from bft.protocol.rules.limits import DIGITS_MAX, DISCOUNTED_ITEMS_MAX, JSON_DEPTH_MAX
 from bft.protocol.rules.prices import Prices
 from bft.protocol.rules.refusals import TypedRefusal
 
@@ -79,10 +79,19 @@ def _without_strings(data: bytes) -> bytes:
 
 
 def work_of(data: bytes, prices: Prices) -> int:
-    """Return the work that is charged for decoding or encoding `data`; see `ReadStore.charge`."""
+    """Return the work of the bytes and items in `data`, which the price of encoding it is based on."""
     size = len(data)
     items = size - len(data.translate(None, b',["{'))
     return size + prices.json_item * items + prices.json_escape * data.count(BACKSLASH)
+
+
+def decoding_work_of(data: bytes, prices: Prices) -> int:
+    """Return the work that is charged for decoding a stored value."""
+    size = len(data)
+    items = size - len(data.translate(None, b',["{'))
+    discount = prices.decoded_item_discount * min(items, DISCOUNTED_ITEMS_MAX)
+    work = prices.decoding + size + prices.decoded_item * items - discount
+    return work + prices.json_escape * data.count(BACKSLASH) if BACKSLASH in data else work
 
 
 def checking_work_of(call: bytes, prices: Prices) -> int:

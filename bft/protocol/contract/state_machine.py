@@ -9,12 +9,12 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from datetime import datetime
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from bft.protocol.contract.call_stack import uncounted
+from bft.protocol.contract.call_stack import UncountedStore, uncounted
 from bft.protocol.contract.events import Emit, EventRetention
 from bft.protocol.contract.grants import ROOT, Grants
 from bft.protocol.contract.observer import Observer
@@ -28,10 +28,11 @@ from bft_crypto.names import member_of, tenant_of
 class ReadView:
     """A read-only view of a key space.  This is the store that a query receives."""
 
-    __slots__ = ("_store", "charge", "count", "deferred", "get", "peek", "range", "surcharge")
+    __slots__ = ("_store", "_unguarded", "charge", "count", "deferred", "get", "peek", "range", "surcharge")
 
-    def __init__(self, store: ReadStore) -> None:
+    def __init__(self, store: ReadStore, without_guard: ReadView | None = None) -> None:
         self._store: Final = store
+        self._unguarded: Final = without_guard or self
         self.charge: Final = store.charge
         self.count: Final = store.count
         self.deferred: Final = store.deferred
@@ -45,6 +46,17 @@ class ReadView:
         return self._store.work
 
     rules = property(attrgetter("_store.rules"))  # avoids a Python frame, because each call reads it several times
+
+
+_GUARDED: Final = frozenset([ReadView, UncountedStore])
+
+
+def unguarded(store: Any) -> Any:
+    """Return the store without its guard of the recursion limit, for bft's functions that are `uncounted` anyway.
+
+    A service's own wrapper around a store is never bypassed.
+    """
+    return store._unguarded if type(store) in _GUARDED else store  # noqa: SLF001 (not for a service)
 
 
 class ReadContext(Struct, frozen=True, kw_only=True):
@@ -154,7 +166,7 @@ class Context(ReadContext, frozen=True, kw_only=True):
     def read_only(self) -> ReadContext:
         """Return a read-only context for running a query against the same state."""
         shared = {name: getattr(self, name) for name in ReadContext.__struct_fields__}
-        shared["store"] = ReadView(self.store)
+        shared["store"] = ReadView(self.store, ReadView(unguarded(self.store)))
         return ReadContext(**shared)
 
 

@@ -71,6 +71,7 @@ EVENT_STEP_BYTES: Final = PAGE_EVENTS_MAX * EVENT_OVERHEAD_BYTES  # read for one
 JSON_DEPTH_MAX: Final = 16  # levels of nested arrays and objects
 DIGITS_MAX: Final = 256  # in an integer
 LONG_JSON_BYTES: Final = 512  # beyond this length, encoding a value takes longer for its bytes than for the call
+DISCOUNTED_ITEMS_MAX: Final = 32  # brackets, braces, commas and quotes in a decoded value: about seven fields
 SHORT_NUMBER_END: Final = 10**18  # the digits of a smaller number take no time worth counting
 UNPAID_WORK_MAX: Final = 16 * _KIB  # that encoding a value does before it is charged; more than any free value takes
 KEY_DIGITS_MAX: Final = 20  # in an integer in a table's key: enough for every number of 64 bits

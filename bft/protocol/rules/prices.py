@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 # --- What a request declares: see `bft.protocol.cost`.  Replicas use these prices before they know under
 # --- which version a request will be executed, so they are the same in every version.
@@ -52,6 +53,9 @@ class Prices(Struct, frozen=True, kw_only=True):
     emit: int  # to write an event and its tenant's sum, and to remove the event later; each byte adds a unit
 
     # --- paths through a tree with long keys: see `bft.state.path_work`
+    charges_paths: bool  # otherwise an operation's paths are no part of its work, and only throttle its tenant
+    read_long_key_byte: int  # for each byte beyond `LONG_KEY_BYTES` of a key that an operation looks up
+    written_long_key_byte: int
     paid_path: int  # to walk a path whose nodes the batch has paid for
     path_node: int  # to walk any other path, for each node
     loaded_node_bytes_per_unit: int
@@ -91,6 +95,7 @@ class Prices(Struct, frozen=True, kw_only=True):
     # --- typed services
     call: int  # to find the method and set up the call
     table_key: int  # to encode or decode a row's key, for each part
+    indexed_key_discount: int  # for a row that an index leads to, because the price of its read covers that much
     table_range: int
     page_row: int  # to weigh a row, and put it on a page
     unreturned_byte: int  # to weigh the row that turns out to be too much work for its page
@@ -101,16 +106,18 @@ class Prices(Struct, frozen=True, kw_only=True):
     migrated_row: int  # to call a migration, and again to bring a row to a new generation
     timer: int  # to schedule a call
     savepoint: int  # to open and close one, for an inner operation or `Context.atomic`
-    json_item: int  # for each bracket, brace, comma and quote that is decoded; each byte adds a unit
+    json_item: int  # for each bracket, brace, comma and quote that is checked or encoded; each byte adds a unit
+    decoded_item: int  # the same for a stored value that is decoded
+    decoded_item_discount: int  # for each of its first `DISCOUNTED_ITEMS_MAX` items, which the read's price covers
     json_escape: int  # for each backslash
     free_json_bytes: int  # a row, a result or an event up to this length is covered by the other prices
     decoding: int  # a longer value, besides its items and bytes
     encoding: int
     failed_encoding: int  # to raise the error, which the service may catch, besides the parts that were encoded
-    encoding_factor: int  # times the work of decoding
+    encoding_factor: int  # times the work of a value's items and bytes
     long_json_byte: int  # in addition, to encode each byte beyond `LONG_JSON_BYTES`, at the rate of the slowest text
     scalar: int  # in addition, to encode a date, a UUID or a decimal
-    check_factor: int  # times the work of decoding, to check the arguments of a call
+    check_factor: int  # times the same work, to check the arguments of a call
     checked_value: int  # in addition, for each bracket, brace and comma of the call
     checked_text: int  # in addition, for each string, if the arguments' type contains a date, a UUID or a decimal
 
@@ -152,6 +159,9 @@ VERSION_3: Final = Prices(
     peeked_block=1024,
     peeked_block_bytes=8192,
     emit=8192,
+    charges_paths=True,
+    read_long_key_byte=0,
+    written_long_key_byte=0,
     paid_path=384,
     path_node=512,
     loaded_node_bytes_per_unit=8,
@@ -187,6 +197,7 @@ VERSION_3: Final = Prices(
     tenant_update=46 << 10,
     call=12288,
     table_key=768,
+    indexed_key_discount=0,
     table_range=4096,
     page_row=3584,
     unreturned_byte=8,
@@ -198,6 +209,8 @@ VERSION_3: Final = Prices(
     timer=8192,
     savepoint=3072,
     json_item=64,
+    decoded_item=64,
+    decoded_item_discount=0,
     json_escape=8,
     free_json_bytes=48,
     decoding=256,
@@ -215,4 +228,24 @@ VERSION_3: Final = Prices(
     release_byte=4,
     card_byte=512,
     session=512,
+)
+OWN_SERVICE_7: Final = replace(
+    VERSION_3,
+    read=768,
+    range_key=384,
+    charges_paths=False,
+    read_long_key_byte=1,
+    written_long_key_byte=4,
+    deleted_key_byte=0,
+    table_key=448,
+    indexed_key_discount=448,
+    page_row=1024,
+    index_part=1536,
+    savepoint=2048,
+    json_item=32,
+    decoded_item=48,
+    decoded_item_discount=32,
+    decoding=64,
+    scalar=1024,
+    checked_text=2048,
 )

@@ -18,6 +18,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     """One version of bft's rules.  Code should read these fields and never compare version numbers."""
 
     prices: Prices
+    own_service_prices: Prices  # they replace `prices` unless the service is, or extends, the key-value service
     opcodes: frozenset[int]  # the values of `Opcode` that the key-value service executes
     proposed_commands: frozenset[int]  # the values of `CommandKind` that a member may propose
     switches_code: bool  # no replica runs a successor before it is in force, so it may behave differently
@@ -34,10 +35,13 @@ class Rules(Struct, frozen=True, kw_only=True):
     confines_releases: bool  # no result changes, but every replica can run a confined release, so new ones are confined
     alters_declarations: bool  # no result changes, but every replica knows renames, changed roles and more places
     accepts_subclasses: bool  # a row, result or event may contain a subclass of a declared type, such as of str
+    recognises_canonical: bool  # a call or a scalar in canonical form is not converted, and so needs less stack
+    lists_stored_rows: bool  # the queries about tables convert rows as JSON if no code of the service could change them
 
 
 _VERSION_3: Final = Rules(
     prices=prices.VERSION_3,
+    own_service_prices=prices.VERSION_3,
     opcodes=frozenset(range(1, 21)),
     proposed_commands=frozenset({2, 3, 4, 6, 7}),  # the policy, an upgrade, the members, the settings, a release
     switches_code=False,
@@ -54,6 +58,8 @@ _VERSION_3: Final = Rules(
     confines_releases=False,
     alters_declarations=False,
     accepts_subclasses=False,
+    recognises_canonical=False,
+    lists_stored_rows=False,
 )
 _VERSION_4: Final = replace(_VERSION_3, switches_code=True, names_subscribers=True)
 _VERSION_5: Final = replace(
@@ -70,6 +76,9 @@ _VERSION_6: Final = replace(
     alters_declarations=True,
     accepts_subclasses=True,
 )
+_VERSION_7: Final = replace(
+    _VERSION_6, own_service_prices=prices.OWN_SERVICE_7, recognises_canonical=True, lists_stored_rows=True
+)
 
 RULES: Final = MappingProxyType(
     {
@@ -77,12 +86,15 @@ RULES: Final = MappingProxyType(
         4: _VERSION_4,  # released with 0.4.0
         5: _VERSION_5,  # released with 0.5.0
         6: _VERSION_6,  # released with 0.6.0
+        7: _VERSION_7,
     }
 )
 OLDEST: Final = min(RULES)  # the earlier versions are retired
 NEWEST: Final = max(RULES)  # the newest version that this code knows
+_OWN_SERVICE_RULES: Final = {version: replace(each, prices=each.own_service_prices) for version, each in RULES.items()}
 
 
-def nearest_rules(version: int) -> Rules:
+def nearest_rules(version: int, *, is_own_service: bool = False) -> Rules:
     """Return the rules of a version, or of the nearest one that this code has.  Only the former may execute a batch."""
-    return RULES[min(max(version, OLDEST), NEWEST)]
+    known = _OWN_SERVICE_RULES if is_own_service else RULES
+    return known[min(max(version, OLDEST), NEWEST)]

@@ -11,7 +11,7 @@ from msgspec import inspect as kinds
 
 from bft.errors import ApplicationError
 from bft.protocol.contract.call_stack import own_code
-from bft.protocol.contract.canonical import dumps, dumps_in_order, work_of
+from bft.protocol.contract.canonical import decoding_work_of, dumps, dumps_in_order
 from bft.protocol.contract.state_machine import ReadContext
 from bft.protocol.rules.limits import SHORT_NUMBER_END
 from bft.protocol.values.encoder import Encoder
@@ -117,7 +117,10 @@ class Codec[T]:
             raise TypeError(f"{self.where} has another type than declared: {error}") from None
 
     def dumps_typed(self, value: T) -> bytes:
-        """Encode on a client a value whose types msgspec has checked.  Raises TypeError or ApplicationError."""
+        """Encode a value whose types msgspec has checked, for the newest version.
+
+        Raises TypeError or ApplicationError.
+        """
         if self._correct_scalars is None:
             return dumps(value)
         return dumps_in_order(self._correct_scalars(with_scalars(value)))
@@ -142,7 +145,8 @@ class Codec[T]:
 
     def read(self, ctx: ReadContext, data: bytes) -> T:
         """Decode a value and charge the work to the current operation or query."""
-        prices = ctx.store.rules.prices
+        store = ctx.store
+        prices = store.rules.prices
         if len(data) > prices.free_json_bytes:
-            ctx.store.charge(prices.decoding + work_of(data, prices))
+            store.surcharge(decoding_work_of(data, prices))
         return own_code(self.decode)(data) if self.has_post_init else self.decode(data)

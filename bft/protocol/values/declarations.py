@@ -10,12 +10,14 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from itertools import chain, product
 from math import inf
 from typing import Any, Final, NamedTuple
 
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.contract.typed_hooks import typed_hooks_of
+from bft.protocol.values.completion import checking, completer
 from bft.protocol.values.names import names_of
 from bft.protocol.values.scalars import (
     EARLIER_PLACES,
@@ -25,7 +27,7 @@ from bft.protocol.values.scalars import (
     is_scalar,
     places_call,
 )
-from bft.protocol.values.schema import Schema, alternatives, with_defaults
+from bft.protocol.values.schema import Schema, alternatives
 
 type Declarations = dict[str, dict[str, dict[str, Any]]]  # by kind, such as "tables", and then by stored name
 type _Named = dict[str, dict[str, Any]]  # the declarations of one kind, or the fields of a record
@@ -434,8 +436,9 @@ def _of_decimal(old: Schema, new: Schema) -> Iterator[Change]:
 
 def _has_same_default(old: Schema, new: Schema) -> bool:
     """Return whether the new type reads the old default as its own, for example with more decimal places."""
-    with suppress(LookupError, ValueError):
-        return bool(with_defaults(old["default"], new, canonical_text) == new["default"])
+    complete = completer(new, checking(lambda scalar: partial(canonical_text, schema=scalar)))
+    with suppress(LookupError, TypeError, ValueError):
+        return bool((complete(old["default"]) if complete else old["default"]) == new["default"])
     return False
 
 

@@ -44,23 +44,20 @@ _CLASSES: Final[dict[str, tuple[type, ...]]] = {  # by the type in JSON Schema; 
 _JSON_TYPES: Final = {each: name for name, classes in _CLASSES.items() for each in classes}
 
 
-class _Meter:
+class _Meter(Struct, gc=False):
     """The work of one pass so far.  It is charged in instalments, and never exceeds the price of the finished value."""
 
-    __slots__ = ("_charge", "paid", "scalars", "work")
-
-    def __init__(self, charge: Callable[[int], None]) -> None:
-        self._charge: Final = charge
-        self.work = 0
-        self.paid = 0
-        self.scalars = 0
+    charge: Callable[[int], None]
+    work: int = 0
+    paid: int = 0
+    scalars: int = 0
 
     def add(self, work: int) -> None:
         self.work += work
-        if self.work - self.paid > UNPAID_WORK_MAX:
-            due = self.work - self.paid
+        due = self.work - self.paid
+        if due > UNPAID_WORK_MAX:
             self.paid = self.work
-            self._charge(due)
+            self.charge(due)
 
 
 type _Writer = Callable[[Any, _Meter], bytes]
@@ -89,8 +86,7 @@ class Encoder:
         `too_much_work`.
         """
         prices = self.prices
-        charge = _free if store is None else store.surcharge
-        meter = _Meter(charge)
+        meter = _Meter(_free if store is None else store.surcharge)
         data = None
         try:
             data = self._write(value, meter)
@@ -101,7 +97,7 @@ class Encoder:
         finally:
             price = meter.work + prices.failed_encoding if data is None else self._price_of(data, meter)
             if price > meter.paid:
-                charge(price - meter.paid)
+                meter.charge(price - meter.paid)
         return data
 
     def _price_of(self, data: bytes, meter: _Meter) -> int:
@@ -109,7 +105,8 @@ class Encoder:
         price = prices.scalar * meter.scalars
         if len(data) > prices.free_json_bytes:
             price += prices.encoding + prices.encoding_factor * work_of(data, prices)
-            price += prices.long_json_byte * max(0, len(data) - LONG_JSON_BYTES)
+        if len(data) > LONG_JSON_BYTES:
+            price += prices.long_json_byte * (len(data) - LONG_JSON_BYTES)
         return price
 
     def _plain(self, value: object) -> Any:
@@ -225,10 +222,15 @@ class Encoder:
 
     def _of_scalar(self, schema: Schema) -> _Writer:
         text_of = scalars.scalar_writer(schema)
+        usual_type = scalars.TYPE_OF_FORMAT[schema["format"]] if self.rules.recognises_canonical else None
+        correct = scalars.corrector(schema)
+        work = self.prices.scalar
 
         def write(value: Any, meter: _Meter) -> bytes:
             meter.scalars += 1
-            meter.add(self.prices.scalar)
+            meter.add(work)
+            if type(value) is usual_type:
+                return dumps_in_order(value if correct is None else correct(value))
             return dumps_in_order(text_of(value if type(value) in _JSON_TYPES else self._base(value)))
 
         return write
@@ -292,30 +294,37 @@ class Encoder:
         }
         if "x-tag" in schema:
             defaults[next(iter(properties))] = dumps_in_order(schema["x-tag"])
-        writers = [(name, dumps_in_order(name) + b":", self._writer(field)) for name, field in properties.items()]
-        work = sum([3 * self._item_work + self._byte_work * len(head) for _, head, _ in writers]) or self._item_work
+        heads = [dumps_in_order(name) + b":" for name in properties]
+        template = b"{%s}" % b",".join([head.replace(b"%", b"%%") + b"%s" for head in heads])
+        work = sum([3 * self._item_work + self._byte_work * len(head) for head in heads]) or self._item_work
+        writers = {name: self._writer(field) for name, field in properties.items()}
         later_names = {name: field[NAMES][1:] for name, field in properties.items() if NAMES in field}
+
+        @lru_cache(maxsize=16)
+        def plan_for(found: _Fields) -> list[tuple[str, str, object, _Writer]]:
+            return [(name, *found.place_of(name), write_field) for name, write_field in writers.items()]
 
         def write(value: Any, meter: _Meter) -> bytes:
             meter.add(work)
-            field_of = _reader_for(value.__class__)
+            found = _fields_of(value.__class__)
+            read = found.read
             parts = []
-            for name, head, write_field in writers:
-                item = field_of(value, name, _MISSING)
+            for name, attribute, constant, write_field in plan_for(found):
+                item = read(value, attribute, constant)
                 if item is _MISSING:  # a dict or another record may use the new name
                     for later in later_names.get(name, ()):
-                        item = field_of(value, later, item)
+                        item = read(value, *found.place_of(later, item))
                 try:
                     if item is not _MISSING:
-                        parts.append(head + write_field(item, meter))
+                        parts.append(write_field(item, meter))
                     elif name in defaults:
-                        parts.append(head + defaults[name])
+                        parts.append(defaults[name])
                         meter.add(self._byte_work * len(defaults[name]))
                     else:
                         raise TypeError("the value is missing")
                 except TypeError as error:
                     raise TypeError(f"in {name}, {error}") from None
-            return b"{%s}" % b",".join(parts)
+            return template % tuple(parts)
 
         return write
 
@@ -345,7 +354,8 @@ class Encoder:
         wanted = f"a record with the tag {' or '.join(map(quoted_name, writers))}"
 
         def write(value: Any, meter: _Meter) -> bytes:
-            tag = _reader_for(value.__class__)(value, name, None)
+            found = _fields_of(value.__class__)
+            tag = found.read(value, *found.place_of(name))
             if type(tag) not in (str, int) or tag not in writers:
                 raise _unexpected(value, wanted)
             return writers[tag](value, meter)
@@ -374,21 +384,28 @@ def _json_type_of(cls: type) -> str:
     return next((name for name, classes in _CLASSES.items() if issubclass(cls, classes)), "object")
 
 
+class _Fields(Struct, eq=False):
+    """How to read the fields of one class by their names in JSON."""
+
+    read: Callable[[Any, str, object], Any]  # like `getattr`
+    attributes: dict[str, str] | None = None  # None for a dict
+    tag: dict[str | None, object] = {}
+
+    def place_of(self, name: str, default: object = _MISSING) -> tuple[str, object]:
+        """Return the last two arguments of `read` for a field.  A tag is not an attribute, so it is the default."""
+        if self.attributes is None:
+            return name, default
+        return self.attributes.get(name, ""), self.tag.get(name, default)
+
+
 @lru_cache(maxsize=1024)
-def _reader_for(cls: Any) -> Callable[[Any, str, object], Any]:
-    """Return a function like `getattr` that reads a field by its name in JSON.  Raises TypeError for a non-record."""
+def _fields_of(cls: Any) -> _Fields:
+    """Raises TypeError unless the class is a record or a dict."""
     if issubclass(cls, dict):
-        return dict.get
-    tag = {}
+        return _Fields(dict.get)
     if issubclass(cls, Struct):
         attributes = dict(zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True))
-        tag[cls.__struct_config__.tag_field] = cls.__struct_config__.tag
-    elif is_dataclass(cls):
-        attributes = {field.name: field.name for field in fields(cls)}
-    else:
-        raise TypeError(f"expected a record, got {cls.__name__}")
-
-    def read(record: Any, name: str, default: object) -> Any:
-        return getattr(record, attributes[name], default) if name in attributes else tag.get(name, default)
-
-    return read
+        return _Fields(getattr, attributes, {cls.__struct_config__.tag_field: cls.__struct_config__.tag})
+    if is_dataclass(cls):
+        return _Fields(getattr, {field.name: field.name for field in fields(cls)})
+    raise TypeError(f"expected a record, got {cls.__name__}")

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -113,35 +114,38 @@ def unescaped(part: bytes) -> str:
 # --- indexes
 
 
-def sortable(value: object) -> bytes:  # noqa: PLR0911 - one case for each type
+def sortable(value: Any) -> bytes:
     """Encode a value so that the encodings sort in the order of the values, and none is a prefix of another.
 
     The first byte identifies the type and is never 255.  None sorts first, and an Enum sorts by its value.  Raises
     TypeError for an unsupported type.
     """
-    match value:
-        case None:
-            return b"\x01"
-        case Enum():
-            return sortable(value.value)
-        case str():
-            return b"s" + _terminated(str.encode(value))
-        case bytes():
-            return b"b" + _terminated(value)
-        case int() | Decimal():
-            return _sortable_number(Decimal(value))
-        case datetime():
-            return b"t" + _moment_key(value)
-        case date():
-            return b"d" + date.isoformat(value).encode()
-        case timedelta():
-            return b"l" + _number_key(value // MICROSECOND)
-        case UUID():
-            return b"u" + value.bytes
+    return _sortable_for(value.__class__)(value)
+
+
+@lru_cache(maxsize=256)
+def _sortable_for(cls: Any) -> Callable[[Any], bytes]:
+    return next((encode for base, encode in _SORTABLE.items() if issubclass(cls, base)), _refuse_unsortable)
+
+
+def _refuse_unsortable(value: object) -> bytes:
     raise TypeError(
         "a value in an index must be a str, bytes, an int, a Decimal, a datetime, a date, a timedelta, a UUID, an Enum "
         f"or a flat tuple of them, got {type(value).__name__}"
     )
+
+
+_SORTABLE: Final[dict[Any, Callable[[Any], bytes]]] = {  # a subclass comes before its base
+    type(None): lambda _: b"\x01",
+    Enum: lambda member: sortable(member.value),
+    str: lambda text: b"s" + _terminated(str.encode(text)),
+    bytes: lambda data: b"b" + _terminated(data),
+    int | Decimal: lambda number: _sortable_number(Decimal(number)),
+    datetime: lambda moment: b"t" + _moment_key(moment),
+    date: lambda day: b"d" + date.isoformat(day).encode(),
+    timedelta: lambda length: b"l" + _number_key(length // MICROSECOND),
+    UUID: lambda each: b"u" + each.bytes,
+}
 
 
 def _terminated(data: bytes) -> bytes:

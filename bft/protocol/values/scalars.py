@@ -1,7 +1,7 @@
 """Dates, times, UUIDs and decimals, which JSON represents as strings, each with one canonical text.
 
-A replica uses msgspec only to read the canonical texts, not to write them or to parse client input, because version
-0.23 rounds nanoseconds up, shifts an instant whose UTC offset has seconds, and writes small decimals with an exponent.
+msgspec reads only canonical texts, and writes only the values that `corrector` lets through.  Its version 0.23 rounds
+nanoseconds up, shifts an instant whose UTC offset has seconds, and writes small decimals with an exponent.
 """
 
 import operator
@@ -28,6 +28,7 @@ type _WriterFactory = Callable[[_Schema], Writer | None]
 
 _SCALING: Final = ARITHMETIC.copy()  # arithmetic sets the flags of its context, which a service must not see
 _SCALAR_TEXT: Final = re.compile(rb'"(?:-?[0-9]|-?PT|[0-9a-f]{8}-)')
+_PLAIN_PLACES_MAX: Final = 6  # with more places, a small decimal is written with an exponent
 _PLACES_KEY: Final = "bft.places"
 EARLIER_PLACES: Final = "x-earlier-places"  # the smaller numbers of places that a decimal has had, in rising order
 _BOUNDS: Final = {  # our own schema keywords, because JSON Schema has none for a number inside a string
@@ -151,6 +152,18 @@ def earlier_texts(canonical: str, schema: _Schema) -> list[str]:
         if canonical.endswith("0" * added):
             texts.append(canonical[:-added].removesuffix("."))
     return texts
+
+
+def padder(schema: _Schema) -> Writer | None:
+    """Return a function that adds the later places to a stored decimal's text, or None if the type has gained none."""
+    if EARLIER_PLACES not in schema:
+        return None
+
+    def pad(text: str) -> str:
+        whole, _, fraction = str.partition(text, ".")
+        return f"{whole}.{fraction.ljust(schema['x-places'], '0')}"
+
+    return pad
 
 
 def places_call(schema: _Schema) -> str:
@@ -288,6 +301,15 @@ def canonical_text(text: str, schema: _Schema) -> str:
         raise ValueError(str(error)) from None
 
 
+def text_corrector(schema: _Schema) -> Writer:
+    """Return `canonical_text` for many values of one schema.  Its errors are also those of `scalar_writer`."""
+    read = _FORMATS[schema["format"]].read
+    correct = corrector(schema)
+    if correct is None:
+        return lambda text: msgspec.to_builtins(read(text))
+    return lambda text: msgspec.to_builtins(correct(read(text)))
+
+
 def value_in(text: str, format_name: str) -> object:
     """Parse a text in one of the formats.  Raises ValueError or OverflowError."""
     return _FORMATS[format_name].read(text)
@@ -325,9 +347,9 @@ def scalar_writer(schema: _Schema) -> Writer:
 
 
 def corrector(schema: _Schema) -> Writer | None:
-    """Return a client's writer for a scalar of the right Python type, or None if msgspec always writes it canonically.
+    """Return a writer for a scalar of the right Python type, or None if msgspec always writes it canonically.
 
-    The writer skips the conversion of a value that needs none, and passes any other to `scalar_writer`.
+    The writer returns a value unchanged if msgspec writes it canonically, and passes any other to `scalar_writer`.
     """
     write = scalar_writer(schema)
     match schema["format"]:
@@ -341,14 +363,17 @@ def corrector(schema: _Schema) -> Writer | None:
 
 
 def _decimal_corrector(schema: _Schema, write: Writer) -> Writer:
-    unit = unscaled(1, schema["x-places"])
-    end = unscaled(10**DECIMAL_DIGITS_MAX, schema["x-places"])
-    low = max(Decimal(schema.get(keyword, end.copy_negate())) for keyword in ("x-gt", "x-ge"))
-    high = min(Decimal(schema.get(keyword, end)) for keyword in ("x-lt", "x-le"))
+    count = schema["x-places"]
+    unit = unscaled(1, count)
+    end = unscaled(10**DECIMAL_DIGITS_MAX, count)
+    below = Decimal(schema.get("x-gt", end.copy_negate()))
+    above = Decimal(schema.get("x-lt", end))
+    least = max(_SCALING.add(below, unit), Decimal(schema.get("x-ge", below)))
+    most = min(_SCALING.subtract(above, unit), Decimal(schema.get("x-le", above)))
 
     def correct(number: Decimal) -> Any:
-        if number.same_quantum(unit) and low < number < high and number:  # a zero may have a sign
-            return f"{number:f}"
+        if number.same_quantum(unit) and least <= number <= most and (number or not number.is_signed()):
+            return number if count <= _PLAIN_PLACES_MAX else f"{number:f}"
         return write(number)
 
     return correct

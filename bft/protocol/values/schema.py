@@ -479,25 +479,6 @@ def without_later_fields(value: Any, schema: Schema) -> Any:
     return {key: without_later_fields(item, known[key]) for key, item in value.items() if key in known}
 
 
-def with_defaults(value: Any, declaration: Schema, of_scalar: Callable[[str, Schema], Any] | None = None) -> Any:
-    """Return `value`, which an earlier version may have written, with the defaults of the fields that it is missing.
-
-    `of_scalar` converts the text of each date, time, duration, UUID and decimal.  Raises Mismatch or LookupError if
-    the value does not have the declared shape.
-    """
-    schema = alternative_for(value, declaration, "a value")
-    if type(value) is list:
-        return [with_defaults(item, _item(schema, at), of_scalar) for at, item in enumerate(value)]
-    if type(value) is not dict:
-        return of_scalar(value, schema) if of_scalar and scalars.is_scalar(schema) else value
-    if "properties" not in schema:
-        return {key: with_defaults(item, schema["additionalProperties"], of_scalar) for key, item in value.items()}
-    return {
-        name: with_defaults(value[name] if name in value else field["default"], field, of_scalar)
-        for name, field in schema["properties"].items()
-    }
-
-
 def alternatives(schema: Schema) -> list[Schema]:
     """Return the schemas of a union's members, or a list of just the schema if it is not a union."""
     members: list[Schema] = schema.get("anyOf", [schema])

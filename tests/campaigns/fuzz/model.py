@@ -360,12 +360,14 @@ class Model:
             raise Refused("too_much_work")
 
     def _metered(self, words: list[str], has_timer: bool) -> Any:
-        prices = RULES[self.execution].prices
+        prices = RULES[self.execution].own_service_prices
         row = as_json({"all": words})
-        work = len(row) + prices.json_item * sum(map(row.count, b',["{'))
+        items = sum(map(row.count, b',["{'))
+        work = len(row) + prices.json_item * items
+        decoding = len(row) + prices.decoded_item * items - prices.decoded_item_discount * min(items, 32)
         is_free = len(row) <= prices.free_json_bytes
         key = 2 * prices.table_key
-        read = key if is_free else key + prices.decoding + work
+        read = key if is_free else key + prices.decoding + decoding
         encoding = 0 if is_free else prices.encoding + prices.encoding_factor * work
         encoding += prices.long_json_byte * max(0, len(row) - LONG_JSON_BYTES)
         check = prices.check_factor * (len('["key",{"member":""}]') + 9 * prices.json_item) + 3 * prices.checked_value
@@ -375,7 +377,7 @@ class Model:
             "emit": prices.emit + len("raw") + len(words),
             "get": read,
             "has": key,
-            "index": read + prices.table_range + prices.index_part,
+            "index": read - prices.indexed_key_discount + prices.table_range + prices.index_part,
             "items": read + prices.table_range,
             "page": read + prices.table_range + prices.page_row,
             "put": read + encoding + prices.index_part,

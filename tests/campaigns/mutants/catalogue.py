@@ -2949,15 +2949,45 @@ MUTANTS = (
     Mutant(
         "typed: the fast path takes any encoding",
         "bft/service/calls.py",
-        "if dumps(decoded) == call or dumps(self._decode_as_sent(call)) == call:",
+        "if codec.dumps_typed(arguments) == sent or codec.dumps_typed(self._decode_as_sent(call)[1]) == sent:",
         "if True:",
     ),
-    Mutant("typed: the fast path takes escapes", "bft/service/calls.py", " and BACKSLASH not in call", ""),
+    Mutant("typed: the fast path takes escapes", "bft/service/calls.py", " and not _msgspec_may_err(call)", ""),
+    Mutant(
+        "typed: a record's code sees an unchecked scalar",
+        "bft/service/calls.py",
+        "not (codec.has_post_init and codec.write_scalars) and ",
+        "",
+    ),
+    Mutant(
+        "typed: a decimal at its bound is not checked",
+        "bft/protocol/values/scalars.py",
+        "_SCALING.add(below, unit)",
+        "below",
+    ),
+    Mutant(
+        "tables: a listing skips a pending migration",
+        "bft/service/table_queries.py",
+        "(not migration.is_complete or migration.set_aside > 0)",
+        "migration.set_aside > 0",
+    ),
+    Mutant(
+        "terms: registrations set the par",
+        "bft/consensus/liveness/terms.py",
+        "if pending.request.message.kind is RequestKind.REGISTER:",
+        "if False:",
+    ),
+    Mutant(
+        "work: the tree's shape throttles nobody",
+        "bft/execution/executor.py",
+        "surplus += self.state.take_uncharged_cost()",
+        "self.state.take_uncharged_cost()",
+    ),
     Mutant(
         "typed: the fast path takes a later version's argument",
         "bft/service/calls.py",
-        "self.arguments.newest if is_plain",
-        "1 if is_plain",
+        "has_retired else self.arguments.newest",
+        "has_retired else 1",
     ),
     Mutant(
         "typed: the fast path lets a record's bug out",
@@ -3009,10 +3039,10 @@ MUTANTS = (
     Mutant(
         "typed: a subclass's fields are stored",
         "bft/protocol/values/encoder.py",
-        "            field_of = _reader_for(value.__class__)\n",
+        "            read = found.read\n",
         "            if isinstance(value, Struct) and len(value.__struct_fields__) > len(writers):\n"
         "                return dumps_in_order(value)\n"
-        "            field_of = _reader_for(value.__class__)\n",
+        "            read = found.read\n",
     ),
     Mutant(
         "typed: a stored number has any length",

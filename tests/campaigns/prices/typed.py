@@ -76,6 +76,15 @@ class Dated(Record):
     numbers: list[int] | None = None
 
 
+class Loan(Record):
+    reader: str
+    due: date
+    fee: Annotated[Decimal, places(2)]
+
+
+_LOAN = Loan("ada", _MOMENT.date(), _AMOUNT)
+
+
 class Bulk(Service):
     version = 2
     values = Table[int, Value]()
@@ -86,6 +95,8 @@ class Bulk(Service):
     indexed = Table[int, int]()
     by_value = indexed.index(lambda row: row, unique=True)
     by_parts = indexed.index(lambda row: (row % 2, row, _MOMENT, _AMOUNT))
+    loans = Table[tuple[datetime, UUID, Annotated[Decimal, places(2)]], Loan]()
+    by_due = loans.index(lambda loan: loan.due)
 
     @operation
     def keep_dated(self, ctx: Context, value: Dated, count: int) -> None:
@@ -110,6 +121,11 @@ class Bulk(Service):
     def read(self, ctx: ReadContext, count: int) -> None:
         for _ in range(count):
             self.values.get(ctx, 0)
+
+    @query
+    def read_dated(self, ctx: ReadContext, count: int) -> None:
+        for _ in range(count):
+            self.dated.get(ctx, 0)
 
     @query
     def copies(self, ctx: ReadContext, value: Value, count: int) -> list[Value]:
@@ -158,6 +174,11 @@ ACTIONS: dict[str, Callable[[Bulk, Context, int], object]] = {
     "same index": lambda bulk, ctx, number: bulk.indexed.put(ctx, 0, 0),
     "look up": lambda bulk, ctx, number: bulk.by_value.get(ctx, number),
     "count index": lambda bulk, ctx, number: bulk.by_parts.count(ctx, 0, start=number),
+    "report": lambda bulk, ctx, number: list(bulk.by_parts.items(ctx)),
+    "loans": lambda bulk, ctx, number: bulk.loans.put(ctx, (_MOMENT, _IDENTIFIER, Decimal(number)), _LOAN),
+    "report of loans": lambda bulk, ctx, number: list(bulk.by_due.items(ctx)),
+    "all loans": lambda bulk, ctx, number: list(bulk.loans.items(ctx)),
+    "all keys": lambda bulk, ctx, number: list(ctx.store.range()),
     "page": lambda bulk, ctx, number: bulk.numbers.page(ctx, "a"),
     "page of index": lambda bulk, ctx, number: bulk.by_parts.page(ctx, 0),
     "duplicate": lambda bulk, ctx, number: _refused(bulk.indexed.put, ctx, -1, 0),
@@ -194,7 +215,7 @@ def _dated(choose: Choices) -> dict[str, Any]:
     samples = {
         "moments": "2027-01-01T01:01:01.000001Z",
         "days": "2027-01-01",
-        "lengths": "P1D",
+        "lengths": choose.pick("duration", ("PT86400S", "P1D")),
         "identifiers": str(_IDENTIFIER),
         "amounts": "1.25",
         "numbers": 0,
@@ -208,11 +229,11 @@ def calls(choose: Choices) -> Scene:
         return dumps_in_order([method, arguments])
 
     before: list[bytes] = []
-    methods = ("take", "echo", "keep", "copies", "spoil", "dated", "read", "loop", "other")
+    methods = ("take", "echo", "keep", "copies", "spoil", "dated", "read", "read_dated", "loop", "other")
     method = choose.named("method", {name: name for name in methods})
     if method == "loop":
         before = [call("loop", action="insert", count=choose.size("rows", 1, 3000))]
-        before += [call("loop", action="index", count=100)]
+        before += [call("loop", action=action, count=100) for action in ("index", "loans")]
         encoded = call(
             "loop",
             action=choose.named("action", {name: name for name in ACTIONS}),
@@ -221,10 +242,15 @@ def calls(choose: Choices) -> Scene:
     elif method == "read":
         before = [call("keep", value=_value(choose), count=1)]
         encoded = call("read", count=choose.size("count", 1, 40_000))
+    elif method == "read_dated":
+        before = [call("keep_dated", value=_dated(choose), count=1)]
+        encoded = call("read_dated", count=choose.size("count", 1, 40_000))
     elif method in ("keep", "copies", "spoil"):
         encoded = call(method, value=_value(choose), count=choose.size("count", 1, 20_000))
     elif method == "dated":
-        encoded = call("keep_dated", value=_dated(choose), count=choose.size("count", 1, 20_000))
+        encoded = call("keep_dated", value=_dated(choose), count=choose.size("count", 0, 20_000))
+        if choose.flag("is malformed at its end"):
+            encoded += b" "
     elif method == "other":
         encoded = choose.pick(
             "bytes",

@@ -17,10 +17,12 @@ from tests.golden.executions import (
     depot_history,
     depths,
     field_order,
+    forwarding,
     key_directory,
     key_value,
     large_store,
     long_audit_trail,
+    own_prices,
     refusals,
     repeated_calls,
     subscribers,
@@ -40,7 +42,7 @@ class Recording(NamedTuple):
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 # The release that introduced each version of execution.  Its folder has the version's files.
-RELEASE_OF_VERSION = {3: "0.3", 4: "0.4", 5: "0.5", 6: "0.6"}
+RELEASE_OF_VERSION = {3: "0.3", 4: "0.4", 5: "0.5", 6: "0.6", 7: "0.7"}
 RECORDINGS = {
     "execution.txt": Recording(key_value.lines, since="0.1"),
     "work.txt": Recording(key_value.work_lines, since="0.1"),
@@ -64,7 +66,9 @@ RECORDINGS = {
     "closed_service.txt": Recording(closed_service.lines, since="0.6"),
     "repeated_calls.txt": Recording(repeated_calls.lines, since="0.6"),
     "confined.txt": Recording(confined.lines, since="0.6"),
+    "own_prices.txt": Recording(own_prices.lines, since="0.7"),
     f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
+    f"depths/forwarding-python-{PYTHON}.txt": Recording(forwarding.lines, since="0.7"),
 }
 
 

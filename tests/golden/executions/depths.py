@@ -41,21 +41,25 @@ _CLIENT: dict[str, Any] = {"client": bytes(32), "client_name": "ada"}
 
 
 def lines(version: int) -> Iterator[str]:
+    return in_new_process("depths", version)
+
+
+def in_new_process(module: str, version: int) -> Iterator[str]:
     root = GOLDEN.parents[1]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COV")}  # adds frames
     environment["PYTHONPATH"] = os.pathsep.join(sys.path)
-    command = [sys.executable, "-m", "tests.golden.executions.depths", str(version)]
+    command = [sys.executable, "-m", f"tests.golden.executions.{module}", str(version)]
     return iter(subprocess.check_output(command, cwd=root, env=environment, text=True).splitlines())
 
 
-def _state_of(service: StateMachine, version: int) -> ReplicatedState:
+def state_of(service: StateMachine, version: int) -> ReplicatedState:
     state = ReplicatedState(service)
     state.set_initial_versions(Versions(version, 1))
     state.set_policy(Policy(POLICY))
     return state
 
 
-def _execute(state: ReplicatedState, call: bytes) -> bytes:
+def execute(state: ReplicatedState, call: bytes) -> bytes:
     """Execute a call without letting time pass, so that no timer or migration changes the state."""
     (result,), _ = state.apply_all([call], seq=1, time_ns=1, budget=1, **_CLIENT)
     return result
@@ -66,7 +70,7 @@ def _execute(state: ReplicatedState, call: bytes) -> bytes:
 
 def _first_refused(state: ReplicatedState, method: str, probe: str, **options: object) -> str:
     def is_refused(depth: int) -> bool:
-        return b"too_deep" in _execute(state, encoded(method, probe=probe, depth=depth, **options))
+        return b"too_deep" in execute(state, encoded(method, probe=probe, depth=depth, **options))
 
     for _ in range(_WARM_UP):
         is_refused(0)
@@ -76,16 +80,16 @@ def _first_refused(state: ReplicatedState, method: str, probe: str, **options: o
 
 
 def _of_calls(version: int) -> Iterator[str]:
-    state = _state_of(first.Depot(), version)
+    state = state_of(first.Depot(), version)
     for probe in (*probes.WRITES, *probes.READS, *probes.OF_TYPES):
         yield _first_refused(state, "evaluate", probe, keep=False)
-        _execute(state, encoded("evaluate", probe=probe))
+        execute(state, encoded("evaluate", probe=probe))
     for probe in probes.READS:
         if not probe.startswith(("self.by_", "ctx.grants", "PRICE")):  # only the store differs in a query
             yield _first_refused(state, "inspect", probe)
 
-    state = _state_of(second.Depot(), version)
-    _execute(state, encoded("stock", count=300))
+    state = state_of(second.Depot(), version)
+    execute(state, encoded("stock", count=300))
     for service_version in (1, 2):
         state.in_force.use_versions(Versions(version, service_version))
         for probe in (*probes.OF_PARCELS, *probes.OF_SECOND_RELEASE):
@@ -179,21 +183,21 @@ class _Untyped(StateMachine):
 
 
 def _of_callbacks(version: int) -> Iterator[str]:
-    typed = _state_of(_Typed(), version)
-    untyped = _state_of(_Untyped(), version)
+    typed = state_of(_Typed(), version)
+    untyped = state_of(_Untyped(), version)
     read = encoded("read")
     steps: dict[str, Callable[[], object]] = {
-        "a write": lambda: _execute(typed, encoded("write", key=1, row={"text": "a"})),
-        "a write with an escape": lambda: _execute(typed, encoded("write", key=2, row={"text": "b\n"})),
-        "a third write": lambda: _execute(typed, encoded("write", key=3, row={"text": "ccc"})),
-        "an inner operation": lambda: _execute(typed, encoded("outer")),
-        "a query as a call": lambda: _execute(typed, read),
+        "a write": lambda: execute(typed, encoded("write", key=1, row={"text": "a"})),
+        "a write with an escape": lambda: execute(typed, encoded("write", key=2, row={"text": "b\n"})),
+        "a third write": lambda: execute(typed, encoded("write", key=3, row={"text": "ccc"})),
+        "an inner operation": lambda: execute(typed, encoded("outer")),
+        "a query as a call": lambda: execute(typed, read),
         "an ordered query": lambda: typed.apply_all([read], seq=1, time_ns=1, budget=1, is_query=True, **_CLIENT),
         "a query with its offset": lambda: typed.reads.query(WITH_OFFSET + read + b"]", **_CLIENT),
         "timers": lambda: typed.pass_time(seq=2, time_ns=9),
         "an upgrade": lambda: typed.in_force.use_versions(Versions(version, 2)),
         "a query of an old row": lambda: typed.reads.query(read, **_CLIENT),
-        "a write over an old row": lambda: _execute(typed, encoded("write", key=1, row={"text": "a"})),
+        "a write over an old row": lambda: execute(typed, encoded("write", key=1, row={"text": "a"})),
         "a migration": lambda: typed.pass_time(seq=4, time_ns=10),
         "an untyped batch": lambda: untyped.apply(b"", seq=1, time_ns=1, **_CLIENT),
         "an untyped query": lambda: untyped.reads.query(b"", **_CLIENT),

@@ -15,8 +15,8 @@ from bft.ops.copy.tables import id_of, typed_tables
 from bft.ops.copy.writer import CopyWriter, Head
 from bft.ops.progress import ignore
 from bft.protocol.values.names import CURRENT, current_schema, with_names
-from bft.protocol.values.scalars import value_in
-from bft.protocol.values.schema import alternatives, with_defaults, without_later_fields
+from bft.protocol.values.scalars import is_scalar, value_in
+from bft.protocol.values.schema import alternative_for, alternatives, without_later_fields
 from bft.service import Context, Service, Table, operation
 from bft.service.typed import tables_of
 from bft.state.blocks import Blocks
@@ -98,12 +98,24 @@ class DirectCopy:
             assert found == self._scalar(value)
         else:
             decoded = found if self.reports.is_postgres else exact_json(found)
-            assert decoded == self._escaped(with_defaults(as_json, schema, self._nested))
+            assert decoded == self._escaped(self._nested(as_json, schema))
 
-    def _nested(self, text: str, schema: dict[str, Any]) -> Any:
+    def _nested(self, value: Any, declared: dict[str, Any]) -> Any:
+        """Return a part of a JSON column as the manual says that it is stored."""
+        schema = alternative_for(value, declared, "a value")
+        if isinstance(value, list):
+            places = schema["prefixItems"] if "prefixItems" in schema else [schema.get("items", {})] * len(value)
+            return list(map(self._nested, value, places, strict=True))
+        if isinstance(value, dict):
+            fields: dict[str, Any] = (
+                schema["properties"] if "properties" in schema else dict.fromkeys(value, schema["additionalProperties"])
+            )
+            return {name: self._nested(value[name], field) for name, field in fields.items()}
+        if not is_scalar(schema):
+            return value
         if schema["format"] == "decimal":
-            return Decimal(text)
-        return text if self.reports.is_postgres else _in_sqlite(value_in(text, schema["format"]))
+            return Decimal(value)
+        return value if self.reports.is_postgres else _in_sqlite(value_in(value, schema["format"]))
 
     def _scalar(self, value: Any) -> Any:
         """Return a value as the manual says that it is stored."""

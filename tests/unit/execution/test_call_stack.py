@@ -9,10 +9,12 @@ from typing import Any
 import pytest
 
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract import call_stack
 from bft.protocol.contract.results import NotOk, decode_result
 from bft.protocol.messages import Batch
 from bft.protocol.rules.limits import CALL_DEPTH_MAX
-from bft.service import Context, ReadContext, StateMachine
+from bft.service import Context, ReadContext, Service, StateMachine, Table
+from bft.service import operation as typed_operation
 from tests.helpers.consensus.requests import operation, outcomes, register
 from tests.helpers.consensus.stage import Stage
 from tests.helpers.execution.checkpoints import blocks_at
@@ -129,3 +131,36 @@ def test_excessive_recursion_rolls_back_and_restores_the_python_recursion_limit(
     state, limit = ReplicatedState(Nested()), sys.getrecursionlimit()
     assert is_refused(apply(state, b"calls 100000"))
     assert (state.reads.store_bytes, sys.getrecursionlimit()) == (0, limit)
+
+
+class Deep(Service):
+    rows = Table[int, tuple[str, int]]()
+    by_text = rows.index(lambda row: row, unique=True)
+
+    @typed_operation
+    def fill(self, ctx: Context) -> None:
+        for number in range(300):
+            self.rows.put(ctx, number, ("." * 1000, number))
+
+    @typed_operation
+    def use(self, ctx: Context, depth: int) -> None:
+        self._descend(ctx, depth)
+
+    def _descend(self, ctx: Context, depth: int) -> None:
+        if depth:
+            return self._descend(ctx, depth - 1)
+        self.rows.put(ctx, 7, ("", 0))
+        next(self.by_text.items(ctx, reverse=True))
+        self.rows.page(ctx)
+        self.rows.delete(ctx, 200)
+        return None
+
+
+def test_a_table_and_the_store_below_it_need_only_a_quarter_of_the_levels_that_they_share(monkeypatch) -> None:
+    """Otherwise a cold cache could make one replica refuse a call at the limit."""
+    monkeypatch.setattr(call_stack, "_FRAMEWORK_DEPTH", call_stack._FRAMEWORK_DEPTH // 4)
+    warm, cold = ReplicatedState(Deep()), ReplicatedState(Deep())
+    apply(warm, Deep.fill.encode())
+    warm.checkpoints.take(1)
+    cold.checkpoints.restore(1, blocks_at(warm, 1))
+    assert not is_refused(apply(cold, Deep.use.encode(CALL_DEPTH_MAX - 8)))

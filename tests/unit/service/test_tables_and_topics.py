@@ -138,7 +138,7 @@ def test_reading_and_writing_a_large_row_is_charged_per_item():
         table.get(ctx, 1)
         return min(written, ctx.store.work - written)
 
-    assert numbered(body, []) > 1000 * 64
+    assert numbered(body, []) > 1000 * 48
 
 
 def test_a_subscriber_receives_only_the_events_of_its_key_and_topic():

@@ -1,7 +1,7 @@
 """Reading a Merkle B+ tree: an ordered map from byte keys to byte values, stored in blocks (see `nodes`)."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from bft.state.blocks import Blocks
@@ -40,6 +40,15 @@ class Tree:
             value = leaf.values[at]
             return value if type(value) is bytes else self._long_value(leaf, at), leaf.sizes[at]
         return None, None
+
+    def get_each(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield each key with its value.  Consecutive keys in the same leaf share one walk through the tree."""
+        leaf = None
+        for key in keys:
+            if leaf is None or not (leaf.keys and leaf.keys[0] <= key <= leaf.keys[-1]):
+                leaf = self._leaf_for(key)
+            at = bisect_left(leaf.keys, key)
+            yield key, self.value_at(leaf, at) if at < len(leaf.keys) and leaf.keys[at] == key else None
 
     def size_of(self, key: bytes) -> int | None:
         """Return the accounted size of a key and its value, or None if it does not exist.  Reads no long values."""

@@ -21,10 +21,18 @@ _KEY_TYPES: Final = {"integer": int, "string": str, **scalars.TYPE_OF_FORMAT}
 
 
 class Column(NamedTuple):
-    """A column's type, and a function that computes its value or raises ValueError."""
+    """A column's type, and how its value is computed."""
 
     type: AnyType
-    convert: Callable[[Any], Any]
+    convert: Callable[[Any], Any] | None  # raises ValueError; None if the decoded JSON is the value
+    json_type: Any = Any  # checked when a row is decoded
+
+
+class KeyColumn(NamedTuple):
+    """The type of the column for one part of a key, and a function that converts that part's stored bytes."""
+
+    type: AnyType
+    convert: Callable[[bytes], Any]
 
 
 def sql_names(names: Collection[str], reserved: Collection[str]) -> dict[str, str]:
@@ -49,7 +57,7 @@ def value_column(schema: Schema, *, has_scalar_types: bool) -> Column:
     """Return the column for a declared type.  Its function converts decoded JSON other than null."""
     members = [each for each in alternatives(schema) if each["type"] != "null"]
     if len(members) == 1 and scalars.is_scalar(members[0]):
-        return Column(_column_of(members[0]).type, _in_a_column(members[0]))
+        return Column(_column_of(members[0]).type, _in_a_column(members[0]), str)
     if len(members) == 1 and members[0]["type"] not in ("array", "object"):
         return _column_of(members[0])
     if {_kind_of(each) for each in members} == {"integer", "decimal"}:
@@ -57,8 +65,8 @@ def value_column(schema: Schema, *, has_scalar_types: bool) -> Column:
     return Column(ColumnType.JSON, _to_json(schema, _nested if has_scalar_types else _nested_as_in_a_column))
 
 
-def key_column(declared: str, *, is_last: bool) -> Column:
-    """Return the column for one part of a key, given its type's name.  Its function converts the stored bytes."""
+def key_column(declared: str, *, is_last: bool) -> KeyColumn:
+    """Return the column for one part of a key, given its type's name."""
     if declared in _KEY_TYPES:
         python_type: Any = _KEY_TYPES[declared]
     else:
@@ -66,10 +74,11 @@ def key_column(declared: str, *, is_last: bool) -> Column:
         python_type = Annotated[Decimal, scalars.places(places)]
     part = key_part(python_type, declared, is_last=is_last)
     if part.scalar is None:
-        return Column(_COLUMNS[declared].type, part.decode)
+        return KeyColumn(_COLUMNS[declared].type, part.decode)
     column = _column_of(part.scalar)
     text_of = scalars.scalar_writer(part.scalar)
-    return Column(column.type, lambda stored: column.convert(text_of(part.decode(stored))))
+    convert = column.convert or str
+    return KeyColumn(column.type, lambda stored: convert(text_of(part.decode(stored))))
 
 
 def _kind_of(schema: Schema) -> str:
@@ -80,19 +89,15 @@ def _kind_of(schema: Schema) -> str:
 def _column_of(schema: Schema) -> Column:
     kind = _kind_of(schema)
     return (
-        Column(DecimalType(schema["x-places"], scalars.digits_of(schema)), str) if kind == "decimal" else _COLUMNS[kind]
+        Column(DecimalType(schema["x-places"], scalars.digits_of(schema)), None)
+        if kind == "decimal"
+        else _COLUMNS[kind]
     )
 
 
 def _timestamp(text: str) -> str:
     """Spell a time as SQLite's `datetime` does, so that the two can be equal.  A fraction has six digits, to sort."""
     return text.replace("T", " ").removesuffix("Z")
-
-
-def _checked(expected: type, value: Any) -> Any:
-    if type(value) is not expected:
-        raise ValueError(f"expected {expected.__name__}, got {type(value).__name__}")
-    return value
 
 
 def _to_json(schema: Schema, of_scalar: Callable[[Schema], scalars.Writer]) -> Callable[[Any], str]:
@@ -109,7 +114,7 @@ def _to_json(schema: Schema, of_scalar: Callable[[Schema], scalars.Writer]) -> C
 def _in_a_column(schema: Schema) -> scalars.Writer:
     correct = scalars.text_corrector(schema)
     convert = _column_of(schema).convert
-    return correct if convert is str else lambda text: convert(correct(text))
+    return correct if convert is None else lambda text: convert(correct(text))
 
 
 def _nested(schema: Schema) -> scalars.Writer:
@@ -128,12 +133,12 @@ def _microseconds(duration: str) -> int:
 
 
 _COLUMNS: Final = {  # by JSON Schema's format, or its type; a scalar's function expects the canonical text
-    "boolean": Column(ColumnType.BOOLEAN, partial(_checked, bool)),
-    "integer": Column(ColumnType.INTEGER, partial(_checked, int)),
-    "string": Column(ColumnType.TEXT, partial(_checked, str)),
-    "byte": Column(ColumnType.BYTES, lambda text: b64decode(_checked(str, text), validate=True)),
+    "boolean": Column(ColumnType.BOOLEAN, None, bool),
+    "integer": Column(ColumnType.INTEGER, None, int),
+    "string": Column(ColumnType.TEXT, None, str),
+    "byte": Column(ColumnType.BYTES, partial(b64decode, validate=True), str),
     "date-time": Column(ColumnType.TIMESTAMP, _timestamp),
-    "date": Column(ColumnType.DATE, str),
+    "date": Column(ColumnType.DATE, None),
     "duration": Column(ColumnType.DURATION, _microseconds),
-    "uuid": Column(ColumnType.UUID, str),
+    "uuid": Column(ColumnType.UUID, None),
 }

@@ -8,10 +8,11 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import msgspec.json
+from msgspec.structs import astuple
 
 from bft.errors import ApplicationError, BftError
 from bft.kv import records
-from bft.ops.copy.columns import exact_name, key_column, sql_names, value_column
+from bft.ops.copy.columns import Column, exact_name, key_column, sql_names, value_column
 from bft.ops.sql.database import BIGINTS, AnyType, ColumnType, DecimalType, Row, SqlTable
 from bft.protocol.values.declarations import Declarations
 from bft.protocol.values.names import names_of
@@ -68,10 +69,10 @@ def id_of(key: bytes) -> bytes:
 
 def rows_of(table: SourceTable, state: Snapshot, tree_keys: Iterable[bytes], set_aside: list[Row]) -> Iterator[Row]:
     """Yield the rows for these keys, one at a time because each may have megabytes, or add them to `set_aside`."""
-    for tree_key in tree_keys:
+    for tree_key, value in state.get_each(tree_keys):
         key = tree_key.removeprefix(table.prefix)
         try:
-            yield *table.row_of(key, state.get(tree_key) or b""), id_of(key)
+            yield *table.row_of(key, value or b""), id_of(key)
         except SetAside as reason:
             set_aside.append((table.sql.name, key.decode(errors="replace"), str(reason), id_of(tree_key)))
 
@@ -149,7 +150,9 @@ class _TypedRows:
         self._is_record = "properties" in row and count + len(row["properties"]) <= _COLUMNS_MAX
         fields = row["properties"] if self._is_record else {"value": row}
         self._fields = {name: value_column(each, has_scalar_types=has_scalar_types) for name, each in fields.items()}
-        self._defaults = {name: schema["default"] for name, schema in fields.items() if _has_default(schema)}
+        stored_type = _record_of(fields, self._fields) if self._is_record else self._fields["value"].json_type | None
+        self._decode = msgspec.json.Decoder(stored_type).decode
+        self._conversions = [(at, each.convert) for at, each in enumerate(self._fields.values(), count) if each.convert]
         self.columns = {name: part.type for name, part in zip(key_names, self._key_parts, strict=True)}
         self.former_columns: dict[str, str] = {}
         for name, (*former, sql_name) in _sql_names_of(fields, (*key_names, ID, OVERFLOW, *_SYSTEM_COLUMNS)).items():
@@ -180,11 +183,11 @@ class _TypedRows:
             raise SetAside("a migration could not convert it")
         parts = key.split(b"/", len(self._key_parts) - 1)
         row = [column.convert(part) for column, part in zip(self._key_parts, parts, strict=True)]
-        decoded = msgspec.json.decode(json)
-        values = self._defaults | decoded if self._is_record else {"value": decoded}
-        for name, column in self._fields.items():
-            value = values[name]
-            row.append(None if value is None else column.convert(value))
+        decoded = self._decode(json)
+        row += astuple(decoded) if self._is_record else [decoded]
+        for at, convert in self._conversions:
+            if row[at] is not None:
+                row[at] = convert(row[at])
         if self._integers:
             row.append(self._overflow_of(row))
         for at in self._rounded:
@@ -198,6 +201,15 @@ class _TypedRows:
             if row[at] is not None and row[at] not in BIGINTS:
                 digits[name] = str(row[at])
         return msgspec.json.encode(digits).decode() if digits else None
+
+
+def _record_of(fields: Mapping[str, Schema], columns: Mapping[str, Column]) -> type:
+    """Return a Struct with these fields, their JSON types and their defaults."""
+    declared: list[Any] = []
+    for at, (name, schema) in enumerate(fields.items()):
+        default = {"default_factory": partial(schema.get, "default")} if _has_default(schema) else {}
+        declared.append((f"field_{at}", columns[name].json_type | None, msgspec.field(name=name, **default)))
+    return msgspec.defstruct("Row", declared, kw_only=True)
 
 
 def _has_default(field: Schema) -> bool:

@@ -5,6 +5,7 @@ from itertools import product
 import pytest
 
 from bft.state.blocks import Blocks
+from bft.state.working_tree import WorkingTree
 from tests.unit.state.trees import CountingStore, content_of, height_of, key, snapshot_of
 
 CONTENT = content_of(100)
@@ -53,3 +54,12 @@ def test_starting_a_range_scan_reads_only_one_tree_path(reverse):
     counted.reads = 0
     next(snapshot.runs(key(100), key(500), reverse=reverse))
     assert counted.reads == height_of(snapshot) + 1
+
+
+def test_getting_many_keys_in_any_order_gives_the_same_as_getting_each():
+    tree = WorkingTree(Blocks())
+    assert list(tree.get_each([b"a", b"b"])) == [(b"a", None), (b"b", None)]
+    for number in range(0, 400, 2):
+        tree.put(b"%03d" % number, bytes(3 * number))
+    keys = [b"%03d" % number for number in (*range(401), 7, 398, 0)]
+    assert list(tree.get_each(keys)) == [(key, tree.get(key)) for key in keys]

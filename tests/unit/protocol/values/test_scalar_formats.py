@@ -71,6 +71,7 @@ def test_each_format_has_the_same_sql_value_as_a_key_and_as_a_field(example):
     part = key_part(example.declared, "a table", is_last=True)
     key = key_column(part.type, is_last=True)
     field = value_column(example.schema, has_scalar_types=True)
+    assert field.convert is not None
     assert key.type == field.type
     assert key.convert(part.encode(example.value)) == field.convert(example.text)
 

@@ -267,7 +267,7 @@ class Method:
             try:
                 decode = own_code(self._decode_call) if codec.has_post_init else self._decode_call
                 arguments: Struct = decode(call)[1]
-                if codec.dumps_typed(arguments) == sent or codec.dumps_typed(self._decode_as_sent(call)[1]) == sent:
+                if codec.encodes_to(arguments, sent) or codec.encodes_to(self._decode_as_sent(call)[1], sent):
                     return arguments
             except Exception:  # noqa: BLE001, S110 - e.g. from a record's `__post_init__`; validation must come first
                 pass

@@ -47,12 +47,12 @@ def page_of[K, V](
     limit: int,
     decode: Callable[[ReadContext, bytes, bytes], tuple[K, V]],
     *,
-    decodes: bool = True,
+    is_full: Callable[[], bool] | None = None,
 ) -> Page[K, V]:
     """Build a page from up to `limit` + 1 rows, each a tuple of its cursor, key and data.
 
     The page is cut short if necessary, so that the query can return it no matter what other clients have written.
-    Only the size of the rows can make that necessary, unless the function `decodes` them into the service's types.
+    That assumes that each row is decoded and encoded.  A caller that does less passes `is_full`, and decides itself.
     """
     prices = ctx.store.rules.prices
     surcharge = ctx.store.surcharge
@@ -65,7 +65,9 @@ def page_of[K, V](
         size += len(key) + len(data)
         if len(items) == limit or (items and size > PAGE_ROW_BYTES_MAX):
             return Page(items, last.hex())
-        if decodes:
+        if is_full is not None and is_full():
+            return Page(items, last.hex())
+        if is_full is None:
             decoding = work_of(data, prices)
             work += decoding + prices.encoding_factor * decoding + prices.scalar * scalars_in(data)
         if items and work > PAGE_WORK_MAX:

@@ -12,12 +12,12 @@ import msgspec.json
 from msgspec import Meta, Raw
 from msgspec.structs import asdict
 
-from bft.protocol.contract.canonical import dumps_in_order, malformed_call, work_of
+from bft.protocol.contract.canonical import decoding_work_of, dumps_in_order, malformed_call, work_of
 from bft.protocol.contract.grants import ALL_TABLES
 from bft.protocol.contract.state_machine import ReadContext, unguarded
 from bft.protocol.contract.typed_hooks import TablesOfRoles
 from bft.protocol.contract.users import ACT_FOR_USERS, split_roles, split_user
-from bft.protocol.rules.limits import SELECTED_PARTS_MAX
+from bft.protocol.rules.limits import PAGE_ROW_BYTES_MAX, PAGE_WORK_MAX, SELECTED_PARTS_MAX
 from bft.protocol.rules.refusals import TypedRefusal, quoted_name
 from bft.protocol.values.completion import completer
 from bft.protocol.values.names import current_schema, has_renamed
@@ -117,7 +117,7 @@ class _Reader:
             skipped = len(found._prefix)
             rows = ((place[skipped:], place[skipped:], data) for place, data in stored)
         items = _Items(ctx, found)
-        page = page_of(ctx, rows, limit, items.of, decodes=items.need_service)
+        page = page_of(ctx, rows, limit, items.of, is_full=None if items.need_service else items.is_full)
         return dumps_in_order(
             {"items": [each.row for each in page.items], "cursor": page.cursor, **_renames(ctx, found)}
         )
@@ -199,6 +199,8 @@ class _Items:
         self._key_as_json: Final = key_writer(ctx, table)
         self.need_service: Final = not ctx.store.rules.lists_stored_rows or _needs_service(ctx, table)
         self._complete: Final = None if self.need_service else _completer(table, ctx.version)
+        self._work = 0  # of the completed rows, as is the next
+        self._bytes = 0
 
     def of(self, ctx: ReadContext, key: bytes, data: bytes) -> tuple[bytes, dict[str, object]]:
         """Return a row with its key.  A row that cannot be converted is shown as stored, so that it blocks no page."""
@@ -211,14 +213,27 @@ class _Items:
             if self.need_service:
                 json = table.rows.encode(ctx, table._current(ctx, typed, data))
             elif self._complete is not None:
-                ctx.store.surcharge(work_of(json, ctx.store.rules.prices))
-                json = dumps_in_order(self._complete(msgspec.json.decode(json)))
+                json = self._completed(ctx, self._complete, json)
         except MemoryError:  # depends on the host
             raise
         except Exception:  # noqa: BLE001 - a migration may raise anything
             ctx.store.charge(ctx.store.rules.prices.refusal)  # raises again if the error was `too_much_work`
             return key, {"key": shown, "row": Raw(json), "unconverted": True}
         return key, {"key": shown, "row": Raw(json)}
+
+    def _completed(self, ctx: ReadContext, complete: Writer, json: bytes) -> bytes:
+        prices = ctx.store.rules.prices
+        ctx.store.surcharge(decoding_work_of(json, prices))
+        completed = dumps_in_order(complete(msgspec.json.decode(json)))
+        work = prices.encoding_factor * work_of(completed, prices)
+        ctx.store.surcharge(work)
+        self._work += work
+        self._bytes += len(completed)
+        return completed
+
+    def is_full(self) -> bool:
+        """Return whether the rows have grown so much, or taken so much work, that their page must end."""
+        return self._bytes > PAGE_ROW_BYTES_MAX or self._work > PAGE_WORK_MAX
 
 
 def _needs_service(ctx: ReadContext, table: _AnyTable) -> bool:
@@ -231,9 +246,8 @@ def _needs_service(ctx: ReadContext, table: _AnyTable) -> bool:
 
 @cache
 def _completer(table: _AnyTable, version: int) -> Writer | None:
-    """Return the conversion of a row from any earlier version, or None if the row's type has never changed."""
-    has_changed = table.rows.schema(version) != table.rows.schema(1)
-    return completer(table.rows.declaration(version)) if has_changed else None
+    """Return the conversion of a row from any earlier version, or None if no such row can lack anything."""
+    return completer(table.rows.declaration(version)) if version > 1 else None
 
 
 def _declared(function: Callable[..., bytes]) -> Method:

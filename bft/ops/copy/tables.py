@@ -207,12 +207,13 @@ def _record_of(fields: Mapping[str, Schema], columns: Mapping[str, Column]) -> t
     """Return a Struct with these fields, their JSON types and their defaults."""
     declared: list[Any] = []
     for at, (name, schema) in enumerate(fields.items()):
-        default = {"default_factory": partial(schema.get, "default")} if _has_default(schema) else {}
+        default = {"default_factory": partial(schema.get, "default")} if _has_default(schema, columns[name]) else {}
         declared.append((f"field_{at}", columns[name].json_type | None, msgspec.field(name=name, **default)))
     return msgspec.defstruct("Row", declared, kw_only=True)
 
 
-def _has_default(field: Schema) -> bool:
+def _has_default(field: Schema, column: Column) -> bool:
     """A computed default, which version 1 of execution allowed, is declared as None even if the type excludes None."""
-    is_optional = any(each["type"] == "null" for each in alternatives(field))
-    return "default" in field and (field["default"] is not None or is_optional)
+    if field.get("default") is None:
+        return "default" in field and any(each["type"] == "null" for each in alternatives(field))
+    return column.json_type in (Any, type(field["default"]))  # msgspec does not check a default

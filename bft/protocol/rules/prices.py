@@ -242,7 +242,6 @@ OWN_SERVICE_7: Final = replace(
     page_row=1024,
     index_part=1536,
     savepoint=2048,
-    json_item=32,
     decoded_item=48,
     decoded_item_discount=32,
     decoding=64,

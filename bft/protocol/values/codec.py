@@ -11,7 +11,7 @@ from msgspec import inspect as kinds
 
 from bft.errors import ApplicationError
 from bft.protocol.contract.call_stack import own_code
-from bft.protocol.contract.canonical import decoding_work_of, dumps, dumps_in_order
+from bft.protocol.contract.canonical import decoding_work_of, dumps, dumps_in_order, strings_in
 from bft.protocol.contract.state_machine import ReadContext
 from bft.protocol.rules.limits import SHORT_NUMBER_END
 from bft.protocol.values.encoder import Encoder
@@ -124,6 +124,13 @@ class Codec[T]:
         if self._correct_scalars is None:
             return dumps(value)
         return dumps_in_order(self._correct_scalars(with_scalars(value)))
+
+    def encodes_to(self, value: T, data: bytes) -> bool:
+        """Return whether `dumps_typed` gives `data`, without converting more scalars than `data` has strings."""
+        plain = dumps(value)
+        if self._correct_scalars is None:
+            return plain == data
+        return strings_in(plain) == strings_in(data) and self.dumps_typed(value) == data
 
     def require_type(self, value: object) -> None:
         """Check the Python types within a value whose JSON form is valid.  Raises TypeError if one is wrong."""

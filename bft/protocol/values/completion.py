@@ -8,7 +8,7 @@ from typing import Any
 
 from bft.protocol.values import scalars
 from bft.protocol.values.scalars import Writer
-from bft.protocol.values.schema import JSON_TYPES, Schema, alternative_for
+from bft.protocol.values.schema import JSON_TYPES, Schema
 
 type _LeafWriters = Callable[[Schema], Writer | None]
 
@@ -53,7 +53,7 @@ def _require(kind: type, value: Any) -> Any:
     return value
 
 
-def _of_record(properties: dict[str, Schema], of_leaf: _LeafWriters) -> Writer:
+def _of_record(properties: dict[str, Schema], of_leaf: _LeafWriters) -> Writer | None:
     defaults = {name: field["default"] for name, field in properties.items() if "default" in field}
     parts = [(name, complete) for name, field in properties.items() if (complete := completer(field, of_leaf))]
 
@@ -64,7 +64,7 @@ def _of_record(properties: dict[str, Schema], of_leaf: _LeafWriters) -> Writer:
             record[name] = complete(record[name])
         return record
 
-    return complete_record
+    return complete_record if defaults or parts else None
 
 
 def _of_items(item: Schema, of_leaf: _LeafWriters, *, is_list: bool) -> Writer | None:
@@ -87,10 +87,18 @@ def _of_tuple(places: list[Schema], of_leaf: _LeafWriters) -> Writer | None:
 
 
 def _of_union(union: Schema, of_leaf: _LeafWriters) -> Writer | None:
-    parts = {id(member): completer(member, of_leaf) for member in union["anyOf"]}
+    """The members differ in their JSON type, except for records, which differ in their first field."""
+    members = union["anyOf"]
+    records = [member for member in members if member["type"] == "object"]
+    tag = next(iter(records[0]["properties"])) if len(records) > 1 else None
+    parts = {}
+    for member in members:
+        is_tagged = tag is not None and member["type"] == "object"
+        parts[member["type"], member["properties"][tag]["enum"][0] if is_tagged else None] = completer(member, of_leaf)
 
     def complete_member(value: Any) -> Any:
-        complete = parts[id(alternative_for(value, union, "a value"))]
+        kind = JSON_TYPES[type(value)]
+        complete = parts[kind, value[tag] if tag is not None and kind == "object" else None]
         return value if complete is None else complete(value)
 
     return complete_member if any(parts.values()) else None

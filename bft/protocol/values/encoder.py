@@ -301,8 +301,10 @@ class Encoder:
         later_names = {name: field[NAMES][1:] for name, field in properties.items() if NAMES in field}
 
         @lru_cache(maxsize=16)
-        def plan_for(found: _Fields) -> list[tuple[str, str, object, _Writer]]:
-            return [(name, *found.place_of(name), write_field) for name, write_field in writers.items()]
+        def plan_for(found: _Fields) -> list[tuple[str, str | None, object, _Writer]]:
+            """Prepare what `found.get` does for each field, because calling it would take as long as a writer."""
+            attributes = {name: name for name in writers} if found.attributes is None else found.attributes
+            return [(name, attributes.get(name), found.tag.get(name, _MISSING), each) for name, each in writers.items()]
 
         def write(value: Any, meter: _Meter) -> bytes:
             meter.add(work)
@@ -310,10 +312,10 @@ class Encoder:
             read = found.read
             parts = []
             for name, attribute, constant, write_field in plan_for(found):
-                item = read(value, attribute, constant)
+                item = constant if attribute is None else read(value, attribute, constant)
                 if item is _MISSING:  # a dict or another record may use the new name
                     for later in later_names.get(name, ()):
-                        item = read(value, *found.place_of(later, item))
+                        item = found.get(value, later, item)
                 try:
                     if item is not _MISSING:
                         parts.append(write_field(item, meter))
@@ -354,8 +356,7 @@ class Encoder:
         wanted = f"a record with the tag {' or '.join(map(quoted_name, writers))}"
 
         def write(value: Any, meter: _Meter) -> bytes:
-            found = _fields_of(value.__class__)
-            tag = found.read(value, *found.place_of(name))
+            tag = _fields_of(value.__class__).get(value, name, None)
             if type(tag) not in (str, int) or tag not in writers:
                 raise _unexpected(value, wanted)
             return writers[tag](value, meter)
@@ -391,11 +392,9 @@ class _Fields(Struct, eq=False):
     attributes: dict[str, str] | None = None  # None for a dict
     tag: dict[str | None, object] = {}
 
-    def place_of(self, name: str, default: object = _MISSING) -> tuple[str, object]:
-        """Return the last two arguments of `read` for a field.  A tag is not an attribute, so it is the default."""
-        if self.attributes is None:
-            return name, default
-        return self.attributes.get(name, ""), self.tag.get(name, default)
+    def get(self, record: Any, name: str, default: object) -> Any:
+        attribute = name if self.attributes is None else self.attributes.get(name)
+        return self.tag.get(name, default) if attribute is None else self.read(record, attribute, default)
 
 
 @lru_cache(maxsize=1024)

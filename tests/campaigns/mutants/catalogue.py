@@ -2949,7 +2949,7 @@ MUTANTS = (
     Mutant(
         "typed: the fast path takes any encoding",
         "bft/service/calls.py",
-        "if codec.dumps_typed(arguments) == sent or codec.dumps_typed(self._decode_as_sent(call)[1]) == sent:",
+        "if codec.encodes_to(arguments, sent) or codec.encodes_to(self._decode_as_sent(call)[1], sent):",
         "if True:",
     ),
     Mutant("typed: the fast path takes escapes", "bft/service/calls.py", " and not _msgspec_may_err(call)", ""),

@@ -107,3 +107,28 @@ def test_a_post_init_never_sees_a_scalar_that_is_not_valid():
     state = state_under(NEWEST, echo_service(Watchful))
     assert b"bad_argument" in result_of(state, b'["echo",{"given":{"amount":"1e999999999"}}]')
     assert SEEN == []
+
+
+class Priced(Record):
+    amount: Annotated[Decimal, places(2)] = Decimal(0)
+
+
+@pytest.mark.parametrize(("declared", "item"), [(Priced, b"{}"), (Annotated[Decimal, places(2)], b"1")])
+def test_recognising_a_call_converts_no_scalar_that_it_has_not_paid_for(declared: Any, item: bytes, monkeypatch):
+    """A call pays for each string, but msgspec fills in defaults, and reads a number as a decimal."""
+    service = echo_service(list[declared])
+    converted: list[object] = []
+    monkeypatch.setattr(service.echo.arguments, "dumps_typed", converted.append)
+    result_of(state_under(NEWEST, service), b'["echo",{"given":[%s,%s]}]' % (item, item))
+    assert converted == []
+
+
+class Document(Record, tag="document"):
+    extra: dict[str, str]
+
+    def __getattr__(self, name: str) -> object:
+        return self.extra.get(name)
+
+
+def test_a_tag_is_not_looked_up_as_an_attribute():
+    assert encoded_under(NEWEST, Document, Document({})) == b'{"type":"document","extra":{}}'

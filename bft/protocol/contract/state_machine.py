@@ -166,7 +166,10 @@ class Context(ReadContext, frozen=True, kw_only=True):
     def read_only(self) -> ReadContext:
         """Return a read-only context for running a query against the same state."""
         shared = {name: getattr(self, name) for name in ReadContext.__struct_fields__}
-        shared["store"] = ReadView(self.store, ReadView(unguarded(self.store)))
+        store: Any = self.store
+        # Calling `unguarded` would take one more of the service's levels than released versions do.
+        inner = store._unguarded if type(store) in _GUARDED else store  # noqa: SLF001 (not for a service)
+        shared["store"] = ReadView(store, ReadView(inner))
         return ReadContext(**shared)
 
 

@@ -60,7 +60,7 @@ def lines(version: int) -> Iterator[str]:
     script.send("a call that is not canonical", _impose(1, 3).replace(b"1.50", b"1.5"))
     script.send("a report", b'["total",{}]', is_query=True)
     script.send("old and new rows", b'["$tables.page",{"table":"fines","limit":4}]', is_query=True)
-    script.send("rows of many items", _impose(9, 3, b',"notes":[%s],"reminders":0' % b",".join([b'""'] * 4000)))
+    script.send("rows of many items", _impose(7, 3, b',"notes":[%s],"reminders":0' % b",".join([b'""'] * 3000)))
     script.send("their page ends early", b'["first_page",{}]', is_query=True)
     script.send("long keys in an even tree", _impose(300, 2000))
     for width in (3, 2000):

@@ -1,7 +1,6 @@
 """Four members follow the changelog's upgrade under load.  Each has its own installations, made by pip."""
 
 import re
-import shutil
 import sys
 import time
 from collections.abc import Callable
@@ -15,7 +14,7 @@ from tests.helpers.processes.cluster import ENVIRONMENT, wait_until
 from tests.helpers.processes.old_releases import NEW, SWITCHED_EXECUTION, Release, set_execution, unpack_old_sources
 from tests.helpers.processes.transcript import Transcript
 from tests.helpers.repository import ROOT
-from tests.helpers.services import depot
+from tests.upgrade.depot_copy import copy_depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import Status, status_at
 from tests.upgrade.workloads import Workload
@@ -37,7 +36,7 @@ def follow(old: Release, workload: Workload, folder: Path) -> None:
     section = _PAGE.read_text().partition("### Upgrading from 0.6\n")[2].partition("\n##")[0]
     blocks = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     code = folder / "code"
-    shutil.copytree(Path(depot.__file__).parent, code / "depot")
+    copy_depot(code)
     (folder / "bft").symlink_to(ROOT)
     north = folder / "north" / "north"
     with closing(Transcript(_PAGE, folder)) as page, closing(Load(workload, folder, pause_s=0.5)) as load:

@@ -1,7 +1,6 @@
 """The life of a cluster that release 0.6.0 founds, and that today's code takes over."""
 
 import json
-import shutil
 import time
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from bft.protocol.rules.versions import NEWEST
 from tests.helpers.processes.cluster import ProcessCluster, set_protocol, stop
 from tests.helpers.processes.old_releases import NEW, OLD_EXECUTION, Release, set_execution
 from tests.helpers.services import depot
+from tests.upgrade.depot_copy import copy_depot
 from tests.upgrade.load import PROGRAMS, Load
 from tests.upgrade.mixed_cluster import PATIENT, REPLICAS, MixedCluster, status_at
 from tests.upgrade.workloads import TYPED, Workload
@@ -33,7 +33,7 @@ class Form:
 
 def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
     code = folder / "code"
-    shutil.copytree(Path(depot.__file__).parent, code / "depot")
+    copy_depot(code)
     old = old.with_service(code)
     new = NEW.with_service(code)
     with ExitStack() as stack:

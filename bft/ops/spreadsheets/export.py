@@ -37,7 +37,8 @@ class CsvExport:
 
     def _values(self, item: TableRow) -> list[Any]:
         key = item.key if isinstance(item.key, list) else [item.key]
-        if item.unconverted or (self._fields is not None and item.row.keys() != self._fields.keys()):
+        names = item.row.keys() if isinstance(item.row, dict) else None  # `ctx.store` can write a row of any shape
+        if item.unconverted or (self._fields is not None and names != self._fields.keys()):
             raise ApplicationError(
                 "unconverted",
                 f"the row {json.dumps(item.key)} belongs to another version of the service, so the export is "

@@ -229,6 +229,8 @@ def test_an_export_escapes_text_and_names_but_not_numbers():
     assert list(csv.reader(io.StringIO(text))) == [["key of row", "key", "'=sum"], ["-1", "'-2.5", "-2.5"]]
     with pytest.raises(ApplicationError, match="incomplete"):
         export.page([TableRow(1, {"key": "", "=sum": "1"}, unconverted=True)])
+    with pytest.raises(ApplicationError, match="the export is incomplete"):
+        export.page([TableRow(1, "not a record")])
 
 
 # --- the record
